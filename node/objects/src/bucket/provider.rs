@@ -160,6 +160,10 @@ fn s3(bucket: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn Bu
     }
     let endpoint = settings.endpoint.as_deref().map(|text| provider.endpoint(text)).transpose()?;
     builder = match &endpoint {
+        Some(endpoint) if is_bucket_in_host(env)? => {
+            let endpoint = endpoint.replacen("://", &format!("://{bucket}."), 1);
+            builder.with_endpoint(provider.endpoint(&endpoint)?).with_virtual_hosted_style_request(true)
+        }
         Some(endpoint) => builder.with_endpoint(endpoint),
         // Amazon's certificate does not cover a bucket with dots as a host name.
         None => builder.with_virtual_hosted_style_request(!bucket.contains('.')),
@@ -173,6 +177,18 @@ fn s3(bucket: &str, settings: &Settings, env: &Environment) -> Result<Arc<dyn Bu
     let store =
         builder.with_disable_bulk_delete(true).with_retry(retry(settings)).with_http_connector(transport).build();
     Ok(Arc::new(store.map_err(|error| provider.invalid(error))?))
+}
+
+/// Whether the service at an endpoint expects the bucket in the host name, and not in the path.
+fn is_bucket_in_host(env: &Environment) -> Result<bool, Failure> {
+    match env.get("AWS_S3_ADDRESSING_STYLE") {
+        None | Some("path") => Ok(false),
+        Some("virtual") => Ok(true),
+        Some(_) => {
+            let next = "Set AWS_S3_ADDRESSING_STYLE to `path` or `virtual`";
+            Err(Failure::new(ErrorKind::Invalid, "the addressing style is not valid", next))
+        }
+    }
 }
 
 /// Defines the function that opens a provider's store. The builders have the same methods, but share no trait.
@@ -197,7 +213,9 @@ macro_rules! opener {
 opener!(
     gcs,
     Provider::Gcs,
-    object_store::gcp::GoogleCloudStorageBuilder::with_bucket_name,
+    |builder, bucket| {
+        object_store::gcp::GoogleCloudStorageBuilder::with_bucket_name(builder, bucket).with_disable_bulk_delete(true)
+    },
     &[&["GOOGLE_SERVICE_ACCOUNT_KEY"], &["GOOGLE_SERVICE_ACCOUNT"], &["GOOGLE_APPLICATION_CREDENTIALS"]],
     &["GOOGLE_BASE_URL"]
 );

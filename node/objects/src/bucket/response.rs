@@ -1,16 +1,17 @@
-//! Classifies a service's responses, and fills in headers that `object_store` requires and minimal services omit.
+//! Classifies a service's responses, and adapts those that `object_store` would refuse or misjudge.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, HeaderValue, RANGE};
+use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderValue, RANGE};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
+use object_store::path::Path;
 
 use crate::error::{ErrorKind, Failure};
 use crate::location::Provider;
 
-pub(super) const ROLE_ADVICE: &str = "Check the role, its token file, and this service, which issues its credentials";
+pub(super) const ROLE_ADVICE: &str = "Check the role, its token file or secret, and this service, which issues its credentials";
 
 /// The scheme, host and port of a request. The rest of its URL may contain a token.
 pub(super) fn origin(request: &Parts) -> String {
@@ -24,6 +25,13 @@ pub(super) fn check(
     request: &Parts,
     mut response: Response<Bytes>,
 ) -> Result<Response<Bytes>, Failure> {
+    let has_query = |part| request.uri.query().is_some_and(|query| query.contains(part));
+    // Azure deletes only in batches. Ours have one request, whose outcome is that of the batch.
+    if has_query("comp=batch")
+        && let Some(status) = status_of_part(&response).filter(|status| !status.is_success())
+    {
+        *response.status_mut() = status;
+    }
     let status = response.status();
     // Completing a multipart upload can fail after its status was sent.
     let failed_late = request.method == Method::POST && status == StatusCode::OK && error_code(&response).is_some();
@@ -31,10 +39,14 @@ pub(super) fn check(
         return Err(classify(provider, request, &response));
     }
     // Any other document would be parsed as an empty list.
-    let is_list = request.uri.query().is_some_and(|query| query.contains("list-type=2"));
-    if is_list && !String::from_utf8_lossy(response.body()).contains("ListBucketResult") {
+    if has_query("list-type=2") && !String::from_utf8_lossy(response.body()).contains("ListBucketResult") {
         let cause = format!("{} answered without a list", origin(request));
         return Err(Failure::new(ErrorKind::Refused, cause, &endpoint_advice(provider)));
+    }
+    if has_query("list-type=2") {
+        remove_foreign_entries(&mut response, "Contents", "Key");
+    } else if has_query("comp=list") {
+        remove_foreign_entries(&mut response, "Blob", "Name");
     }
     if let Some(range) = requested_range(request) {
         narrow(&mut response, range)?;
@@ -45,6 +57,35 @@ pub(super) fn check(
     }
     response.headers_mut().entry(ETAG).or_insert(HeaderValue::from_static("\"\""));
     Ok(response)
+}
+
+fn status_of_part(batch: &Response<Bytes>) -> Option<StatusCode> {
+    let line = str::from_utf8(batch.body()).ok()?.lines().find_map(|line| line.strip_prefix("HTTP/1.1 "))?;
+    line.get(..3)?.parse().ok()
+}
+
+/// Removes the entries of a list whose keys `object_store` would change, or for which it would refuse the whole page.
+fn remove_foreign_entries(page: &mut Response<Bytes>, entry_tag: &str, key_tag: &str) {
+    let Ok(mut rest) = str::from_utf8(page.body()) else { return };
+    let (open, close) = (format!("<{entry_tag}>"), format!("</{entry_tag}>"));
+    let mut kept = String::with_capacity(rest.len());
+    while let Some((before, from_entry)) = rest.split_once(&open)
+        && let Some((entry, after)) = from_entry.split_once(&close)
+    {
+        kept.push_str(before);
+        let key = element(entry, key_tag).and_then(|key| quick_xml::escape::unescape(key).ok());
+        if key.is_some_and(|key| Path::parse(&key).is_ok_and(|path| path.as_ref() == key)) {
+            kept.extend([open.as_str(), entry, close.as_str()]);
+        }
+        rest = after;
+    }
+    kept.push_str(rest);
+    *page.body_mut() = kept.into();
+}
+
+/// The text of the first element with this tag.
+fn element<'a>(document: &'a str, tag: &str) -> Option<&'a str> {
+    Some(document.split_once(&format!("<{tag}>"))?.1.split_once('<')?.0)
 }
 
 fn requested_range(request: &Parts) -> Option<Range<u64>> {
@@ -70,22 +111,39 @@ fn narrow(response: &mut Response<Bytes>, range: Range<u64>) -> Result<(), Failu
 /// Only the code of an error document is reported: the rest may repeat the request with its token.
 fn error_code(response: &Response<Bytes>) -> Option<&str> {
     let (_, document) = str::from_utf8(response.body()).ok()?.split_once("<Error")?;
-    Some(document.split_once("<Code>")?.1.split_once('<')?.0.trim())
+    element(document, "Code").map(str::trim)
+}
+
+/// The code of an OAuth error, with Azure's own number if there is one.
+fn oauth_error_code(response: &Response<Bytes>) -> Option<String> {
+    let document: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
+    let code = document["error"].as_str().filter(|code| code.bytes().all(|c| c.is_ascii_lowercase() || c == b'_'))?;
+    Some(match document["error_codes"][0].as_u64() {
+        Some(number) => format!("{code} AADSTS{number}"),
+        None => code.to_owned(),
+    })
 }
 
 fn endpoint_advice(provider: Provider) -> String {
     format!("Check that {} names an object store", provider.endpoint_variable())
 }
 
-/// Whether a request is for a role's credentials. Every request to S3 itself is signed.
+/// Whether a request is for a role's credentials.
 pub(super) fn is_for_role(provider: Provider, request: &Parts) -> bool {
-    provider == Provider::S3 && !request.headers.contains_key("x-amz-date")
+    let headers = &request.headers;
+    if provider == Provider::S3 {
+        // Every request to S3 itself is signed.
+        return !headers.contains_key("x-amz-date");
+    }
+    let is_oauth = headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "application/x-www-form-urlencoded");
+    is_oauth || headers.contains_key("metadata") || headers.contains_key("metadata-flavor")
 }
 
 fn classify(provider: Provider, request: &Parts, response: &Response<Bytes>) -> Failure {
     use ErrorKind::{Refused, Short, Transient};
     let status = response.status();
-    let code = error_code(response).unwrap_or_default();
+    let oauth_code = oauth_error_code(response);
+    let code = error_code(response).or(oauth_code.as_deref()).unwrap_or_default();
     let check_endpoint = endpoint_advice(provider);
     let check_credentials =
         format!("Check {}, their rights to the bucket, and this machine's clock", provider.credential_variables());

@@ -166,26 +166,75 @@ fn an_ignored_range_is_cut_out_and_a_web_page_is_not_a_list() {
     assert_eq!(kind(objects.list("")), ErrorKind::Refused);
 }
 
+/// The objects of `gs://` or `az://` at a scripted service.
+fn open_other(address: &str, url: &str) -> Objects {
+    let key = r#"{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
+    let env = [
+        ("GOOGLE_BASE_URL", url),
+        ("GOOGLE_SERVICE_ACCOUNT_KEY", key),
+        ("AZURE_STORAGE_ENDPOINT", url),
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+        ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5"),
+    ];
+    open(address, &settings(url), &env).unwrap()
+}
+
 #[test]
 fn gcs_and_azure_use_their_own_conditions_and_error_codes() {
     let error = |status, code: &str| says(status, &format!("<Error><Code>{code}</Code></Error>"));
-    let key = r#"{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
     for (address, exists, missing, header) in [
         ("gs://b/p", error(412, "PreconditionFailed"), "NoSuchKey", "x-goog-if-generation-match: 0"),
         ("az://b/p", error(409, "BlobAlreadyExists"), "BlobNotFound", "authorization: SharedKey account:"),
     ] {
         let (url, requests) = service(vec![exists, error(404, missing), says(503, ""), says(206, "bc")]);
-        let env = [
-            ("GOOGLE_BASE_URL", &*url),
-            ("GOOGLE_SERVICE_ACCOUNT_KEY", key),
-            ("AZURE_STORAGE_ENDPOINT", &url),
-            ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
-            ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5"),
-        ];
-        let objects = open(address, &settings(&url), &env).unwrap();
+        let objects = open_other(address, &url);
         assert_eq!(kind(objects.put_new("a", b"x")), ErrorKind::Exists);
         assert_eq!(kind(objects.get("a")), ErrorKind::Missing);
         assert_eq!(objects.get_range("a", 1..3).unwrap(), b"bc");
         assert!(requests.join().unwrap()[0].contains(header), "{address}");
     }
+}
+
+#[test]
+fn throttled_deletions_are_repeated_at_gcs_and_azure() {
+    let (url, requests) = service(vec![says(503, ""), says(200, "")]);
+    open_other("gs://b", &url).delete("a").unwrap();
+    assert!(requests.join().unwrap().iter().all(|request| request.starts_with("DELETE /b/a ")));
+
+    let batch = |status: u16, code: &str| {
+        let part = format!("HTTP/1.1 {status} X\r\n\r\n<Error><Code>{code}</Code></Error>");
+        says(202, &format!("--b\r\nContent-Type: application/http\r\nContent-ID: 0\r\n\r\n{part}\r\n--b--\r\n"))
+    };
+    let answers = vec![batch(503, "ServerBusy"), batch(429, ""), batch(404, "BlobNotFound"), batch(403, "Denied")];
+    let (url, requests) = service(answers);
+    let objects = open_other("az://b", &url);
+    objects.delete("a").unwrap();
+    assert!(objects.delete("a").unwrap_err().to_string().contains("403 Forbidden Denied"));
+    assert_eq!(requests.join().unwrap().len(), 4);
+}
+
+#[test]
+fn foreign_keys_are_left_out_of_a_list() {
+    let keys = ["a", "b//note.txt", "c/", "d/../e", "f&#x1;", "g"];
+    let details = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>";
+    let entries = keys.map(|key| format!("<Contents><Key>{key}</Key>{details}</Contents>")).concat();
+    let (objects, _) = scripted(vec![says(200, &format!("<ListBucketResult>{entries}</ListBucketResult>"))]);
+    assert_eq!(names(&objects, ""), ["a", "g"]);
+
+    let details = "<Last-Modified>Thu, 01 Jan 2026 00:00:00 GMT</Last-Modified><Content-Length>1</Content-Length>\
+                   <Content-Type>text/plain</Content-Type>";
+    let entries = keys.map(|key| format!("<Blob><Name>{key}</Name><Properties>{details}</Properties></Blob>")).concat();
+    let (url, _) = service(vec![says(200, &format!("<EnumerationResults><Blobs>{entries}</Blobs></EnumerationResults>"))]);
+    assert_eq!(names(&open_other("az://b", &url), ""), ["a", "g"]);
+}
+
+#[test]
+fn an_endpoint_can_have_the_bucket_in_its_host_name() {
+    let (proxy, requests) = service(vec![says(200, "")]);
+    let with = |style| {
+        open("s3://b", &settings("http://localhost:1"), &[("HTTP_PROXY", &proxy), ("AWS_S3_ADDRESSING_STYLE", style)])
+    };
+    with("virtual").unwrap().put("a", b"x").unwrap();
+    assert!(requests.join().unwrap()[0].starts_with("PUT http://b.localhost:1/a "));
+    assert_eq!(kind(with("host")), ErrorKind::Invalid);
 }

@@ -85,3 +85,20 @@ fn a_refusal_names_the_role_and_not_its_token() {
         assert!(message.contains("Check the role") && !message.contains("hidden"), "{message}");
     }
 }
+
+#[test]
+fn a_refusal_by_azures_token_service_has_its_code() {
+    let refusal = r#"{"error": "invalid_client", "error_description": "hidden", "error_codes": [7000222]}"#;
+    let (url, _) = service(vec![says(401, refusal)]);
+    let env = [
+        ("AZURE_AUTHORITY_HOST", &*url),
+        ("AZURE_STORAGE_ENDPOINT", &url),
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+        ("AZURE_CLIENT_ID", "client"),
+        ("AZURE_TENANT_ID", "tenant"),
+        ("AZURE_CLIENT_SECRET", "hidden"),
+    ];
+    let message = open("az://b", &settings(&url), &env).unwrap().get("a").unwrap_err().to_string();
+    assert!(message.contains("invalid_client AADSTS7000222") && message.contains("Check the role"), "{message}");
+    assert!(!message.contains("hidden"), "{message}");
+}
