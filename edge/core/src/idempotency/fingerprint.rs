@@ -1,8 +1,7 @@
 //! Decides whether a request under a known idempotency key is a retry by the same caller.
 //!
 //! A deployment may name the headers and cookies that identify a caller. Otherwise a function may take its caller from
-//! any header, so all are compared, except those that usually change between retries. The lists below are fixed: nodes
-//! of different releases must agree on them.
+//! any header, so all are compared, except a closed list of those that change between retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::callers::Callers;
 use crate::http::HttpRequest;
 
-/// Never compared, although they contain a part of [`CREDENTIALS`].
-const NOT_CREDENTIALS: [&str; 3] = ["user-agent", "idempotency", "sec-fetch-"];
 /// A header whose name contains one of these identifies the caller, even if a proxy has added it.
-const CREDENTIALS: [&str; 28] = [
+const CREDENTIALS: [&str; 29] = [
     "access",
     "account",
     "auth",
@@ -32,6 +29,7 @@ const CREDENTIALS: [&str; 28] = [
     "key",
     "login",
     "member",
+    "oidc",
     "owner",
     "password",
     "principal",
@@ -44,99 +42,32 @@ const CREDENTIALS: [&str; 28] = [
     "token",
     "user",
 ];
-/// Names that contain one of these belong to tracing, retrying or forwarding.
-const VOLATILE_PARTS: [&str; 16] = [
-    "attempt",
-    "correlation",
-    "deadline",
-    "forwarded",
-    "invocation",
-    "nonce",
-    "req-id",
-    "request-id",
-    "request-start",
-    "requestid",
-    "retries",
-    "retry",
-    "timeout",
-    "timestamp",
-    "trace",
-    "tracing",
-];
-/// Names that have one of these words, between hyphens, belong to the transport, a client library or a proxy.
-const VOLATILE_WORDS: [&str; 72] = [
-    "accept",
-    "akamai",
-    "alb",
-    "amzn",
-    "arr",
-    "azure",
-    "b3",
-    "baggage",
-    "cache",
-    "cdn",
-    "cf",
-    "cloudfront",
-    "connection",
-    "content",
-    "datadog",
-    "date",
-    "delay",
-    "dnt",
-    "duration",
-    "early",
-    "elapsed",
-    "encoding",
-    "envoy",
-    "expect",
-    "fastly",
-    "fly",
-    "forwards",
-    "haproxy",
-    "hop",
-    "hops",
-    "host",
-    "instana",
-    "ip",
-    "keep",
-    "latency",
-    "lb",
-    "newrelic",
-    "nginx",
-    "origin",
-    "original",
-    "ot",
-    "pragma",
-    "priority",
-    "proxy",
-    "queue",
-    "redelivery",
-    "referer",
-    "request",
-    "resend",
-    "rtt",
-    "scheme",
-    "sdk",
-    "sec",
-    "sent",
-    "span",
-    "start",
-    "started",
-    "sw8",
-    "te",
-    "telemetry",
-    "time",
-    "timer",
-    "timing",
-    "traefik",
-    "trailer",
-    "tries",
-    "try",
-    "ts",
-    "upgrade",
-    "varnish",
-    "vercel",
-    "via",
+/// The headers that are not compared. Only whole names are safe here: `x-forwarded-uid` names a caller.
+#[rustfmt::skip]
+const VOLATILE: &[&str] = &[
+    // HTTP and browsers.
+    "accept", "accept-charset", "accept-encoding", "accept-language", "cache-control", "connection", "content-encoding",
+    "content-length", "content-type", "date", "dnt", "early-data", "expect", "host", "idempotency-key", "keep-alive",
+    "max-forwards", "origin", "pragma", "priority", "referer", "te", "trailer", "transfer-encoding", "upgrade",
+    "upgrade-insecure-requests", "user-agent", "sec-ch-ua", "sec-ch-ua-mobile", "sec-ch-ua-platform", "sec-fetch-dest",
+    "sec-fetch-mode", "sec-fetch-site", "sec-fetch-storage-access", "sec-fetch-user", "sec-gpc",
+    // Tracing.
+    "b3", "baggage", "correlation-id", "newrelic", "request-id", "sentry-trace", "server-timing", "sw8", "traceparent",
+    "tracestate", "uber-trace-id", "x-amzn-trace-id", "x-b3-flags", "x-b3-parentspanid", "x-b3-sampled", "x-b3-spanid",
+    "x-b3-traceid", "x-client-request-id", "x-cloud-trace-context", "x-correlation-id", "x-datadog-parent-id",
+    "x-datadog-sampling-priority", "x-datadog-tags", "x-datadog-trace-id", "x-instana-l", "x-instana-s", "x-instana-t",
+    "x-ms-client-request-id", "x-ot-span-context", "x-request-id", "x-trace-id",
+    // Retries of client libraries.
+    "amz-sdk-invocation-id", "amz-sdk-request", "grpc-timeout", "retry-attempt", "x-amz-date", "x-attempt", "x-nonce",
+    "x-request-timeout", "x-retry", "x-retry-attempt", "x-retry-count", "x-stainless-retry-count", "x-timestamp",
+    // Proxies.
+    "cdn-loop", "cf-connecting-ip", "cf-ipcountry", "cf-ray", "cf-visitor", "cloudfront-forwarded-proto",
+    "cloudfront-viewer-address", "fastly-client-ip", "fastly-ff", "fly-client-ip", "fly-region", "fly-request-id",
+    "forwarded", "true-client-ip", "via", "x-amz-cf-id", "x-arr-log-id", "x-azure-clientip", "x-azure-ref",
+    "x-azure-socketip", "x-envoy-attempt-count", "x-envoy-expected-rq-timeout-ms", "x-envoy-external-address",
+    "x-envoy-internal", "x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-proto",
+    "x-forwarded-scheme", "x-forwarded-server", "x-original-forwarded-for", "x-proxy-id", "x-queue-start", "x-real-ip",
+    "x-request-start", "x-scheme", "x-timer", "x-varnish", "x-vercel-forwarded-for", "x-vercel-id",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,14 +81,10 @@ enum HeaderKind {
 }
 
 fn kind(name: &str) -> HeaderKind {
-    let name = name.replace('_', "-");
-    let contains = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
-    if contains(&NOT_CREDENTIALS) {
+    if VOLATILE.contains(&name) {
         HeaderKind::Volatile
-    } else if contains(&CREDENTIALS) {
+    } else if CREDENTIALS.iter().any(|part| name.replace('_', "-").contains(part)) {
         HeaderKind::Credential
-    } else if contains(&VOLATILE_PARTS) || name.split('-').any(|word| VOLATILE_WORDS.contains(&word)) {
-        HeaderKind::Volatile
     } else {
         HeaderKind::Unknown
     }
@@ -311,7 +238,7 @@ mod tests {
     fn credentials_must_match_and_transport_headers_may_change() {
         let credentials = "authorization cookie x-api-key apikey x_api_key x-auth-token x-user x-forwarded-user \
                            x-forwarded-client-cert cf-access-jwt-assertion x-tenant-id proxy-authorization \
-                           x-forwarded-login x-request-owner x-original-caller";
+                           x-forwarded-login x-request-owner x-original-caller x-amzn-oidc-data";
         for name in credentials.split(' ') {
             assert_eq!(accepts_changes_of(name), [false; 3], "{name}");
         }
@@ -323,7 +250,9 @@ mod tests {
         for name in volatile.split(' ') {
             assert_eq!(accepts_changes_of(name), [true; 3], "{name}");
         }
-        assert_eq!(accepts_changes_of("x-guest"), [false, false, true]);
+        for name in ["x-guest", "x-forwarded-uid", "x-original-sub", "x-request-org", "cf-team", "x_forwarded_for"] {
+            assert_eq!(accepts_changes_of(name), [false, false, true], "{name}");
+        }
     }
 
     #[test]
