@@ -8,6 +8,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} does not answer. Start it, or check the scrape's address and token."
+      - alert: FlexLogAbsent
+        # A pod without an address is no target, so it has no `up`.
+        expr: absent(up{job=~"flexlog.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus knows no FlexLog node. Check that the pods are scheduled, and the scrape's job name."
       - alert: FlexLogNotReady
         expr: flexlog_ready == 0
         for: 5m
