@@ -1,5 +1,6 @@
 """The Helm chart, installed by Helm into a real control plane."""
 
+import base64
 import json
 import secrets
 import subprocess
@@ -145,7 +146,7 @@ def test_the_chart_passes_lint_and_names_this_version() -> None:
         ("tls.existingSecret=a,tls.issuerRef.name=b", "exclude each other"),
         ("serviceMonitor.enabled=true", "serviceMonitor.tokenSecret"),
         ("workers.bank.replicas=1", "workers.bank.tokenSecret"),
-        ("tls.transport=quic", "needs a certificate"),
+        ("tls.transport=quic,tls.generate=false", "needs a certificate"),
     ],
 )
 def test_wrong_values_are_refused(setting: str, message: str) -> None:
@@ -205,6 +206,11 @@ def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(
     assert sorted(zones.values()) == ZONES
     begin("the load")
     client = client_of(network, first_pods[0].host, "flexlog")
+    certificates = api.call("GET", f"{CORE}/secrets/flexlog-generated-tls")["data"]
+    ca = network.folder / "generated-ca.crt"
+    ca.write_bytes(base64.b64decode(certificates["ca.crt"]))
+    client.mount(ca, "/ca.crt")
+    client.variables["FLEXLOG_CA"] = "/ca.crt"
     load = Load(client)
     load.wait_for_progress()
 
@@ -213,6 +219,7 @@ def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(
     upgrade(podAnnotations={"update": "1"})
     assert all(kubelet.pod(pod.name) is not pod for pod in first_pods)
     assert api.call("GET", f"{CORE}/secrets/flexlog-secret")["data"] == secret
+    assert api.call("GET", f"{CORE}/secrets/flexlog-generated-tls")["data"] == certificates
     assert [pod.name for pod in kubelet.pods if "-init-2" in pod.name] == []
     load.wait_for_progress()
 
@@ -247,6 +254,30 @@ def test_a_cluster_is_installed_updated_repaired_and_scaled_under_load(
     budget = f"/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/flexlog"
     expected = {"expectedPods": 3, "disruptionsAllowed": 1}
     wait("the budget", lambda: expected.items() <= api.call("GET", budget)["status"].items())
+
+
+def test_an_update_stops_no_second_node_and_does_not_turn_tls_on(api: ControlPlane, kubelet: Kubelet) -> None:
+    release = "flexlog-c"
+
+    def upgrade(**values: object) -> None:
+        api.helm("upgrade", release, CHART, "--reuse-values", values=dict(values))
+
+    api.helm("install", release, CHART, *WAIT, values=small(tls={"generate": False}, init={"shards": 1}))
+    serving = [kubelet.pod(f"{release}-{index}") for index in (1, 2)]
+    # No machine takes the first pod again.
+    api.kubectl("cordon", "--selector=kubernetes.io/hostname")
+    try:
+        kubelet.pod(f"{release}-0").lose()
+        api.kubectl("wait", "--for=jsonpath={.status.readyReplicas}=2", f"sts/{release}", f"--timeout={PATIENCE}s")
+        with pytest.raises(AssertionError, match=f"{release}-0 is not ready.*forceRevision=2"):
+            upgrade(podAnnotations={"update": "1"})
+        # This changes no pod, so it is accepted.
+        upgrade(tls={"generate": True}, forceRevision=1)
+        assert not any(pod.is_deleted.is_set() for pod in serving)
+        upgrade(podAnnotations={"update": "1"}, forceRevision=3)
+        assert serving[1].is_deleted.wait(PATIENCE)
+    finally:
+        api.kubectl("uncordon", "--selector=kubernetes.io/hostname")
 
 
 def test_a_cluster_with_certificates_serves_is_scraped_and_runs_workers(

@@ -11,7 +11,8 @@ use object_store::path::Path;
 use crate::error::{ErrorKind, Failure};
 use crate::location::Provider;
 
-pub(super) const ROLE_ADVICE: &str = "Check the role, its token file or secret, and this service, which issues its credentials";
+pub(super) const ROLE_ADVICE: &str =
+    "Check the role, its token file or secret, and this service, which issues its credentials";
 
 /// The scheme, host and port of a request. The rest of its URL may contain a token.
 pub(super) fn origin(request: &Parts) -> String {

@@ -224,7 +224,8 @@ fn foreign_keys_are_left_out_of_a_list() {
     let details = "<Last-Modified>Thu, 01 Jan 2026 00:00:00 GMT</Last-Modified><Content-Length>1</Content-Length>\
                    <Content-Type>text/plain</Content-Type>";
     let entries = keys.map(|key| format!("<Blob><Name>{key}</Name><Properties>{details}</Properties></Blob>")).concat();
-    let (url, _) = service(vec![says(200, &format!("<EnumerationResults><Blobs>{entries}</Blobs></EnumerationResults>"))]);
+    let (url, _) =
+        service(vec![says(200, &format!("<EnumerationResults><Blobs>{entries}</Blobs></EnumerationResults>"))]);
     assert_eq!(names(&open_other("az://b", &url), ""), ["a", "g"]);
 }
 

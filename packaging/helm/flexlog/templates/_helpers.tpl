@@ -40,6 +40,28 @@ true
 {{- end -}}
 {{- end -}}
 
+{{/*
+The name of the Secret with generated certificates, or empty. A cluster that was installed without them stays so, since
+nodes with and without TLS cannot connect to each other.
+*/}}
+{{- define "flexlog.generatedTlsSecretName" -}}
+{{- $name := printf "%s-generated-tls" (include "flexlog.name" .) -}}
+{{- $hasChoice := or .Values.secret.existingSecret (eq .Values.access "open") -}}
+{{- $isNew := not (lookup "v1" "Secret" .Release.Namespace (include "flexlog.secretName" .)) -}}
+{{- if and .Values.tls.generate (not .Values.tls.existingSecret) (not .Values.tls.issuerRef) -}}
+{{- if or (lookup "v1" "Secret" .Release.Namespace $name) (and $isNew (not $hasChoice)) -}}
+{{- $name -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The DNS names in the nodes' certificate, separated by commas. */}}
+{{- define "flexlog.dnsNames" -}}
+{{- $name := include "flexlog.name" . -}}
+{{- $inNamespace := printf "%s.%s" $name .Release.Namespace -}}
+*.{{ include "flexlog.domain" . }},{{ include "flexlog.service" . }},{{ $inNamespace }}.svc,{{ $inNamespace }},{{ $name }}
+{{- end -}}
+
 {{/* Empty without TLS. */}}
 {{- define "flexlog.tlsSecretName" -}}
 {{- if and .Values.tls.existingSecret .Values.tls.issuerRef -}}
@@ -47,7 +69,7 @@ true
 {{- else if .Values.tls.issuerRef -}}
 {{ include "flexlog.name" . }}-tls
 {{- else -}}
-{{ .Values.tls.existingSecret }}
+{{ .Values.tls.existingSecret | default (include "flexlog.generatedTlsSecretName" .) }}
 {{- end -}}
 {{- end -}}
 
@@ -157,4 +179,13 @@ spec:
       resources:
         requests: {cpu: 50m, memory: 64Mi}
       {{- include "flexlog.container" .root | nindent 6 }}
+{{- end -}}
+
+{{/* Takes a pod. Empty if it is missing, stopping or not ready. */}}
+{{- define "flexlog.isReady" -}}
+{{- if not (dig "metadata" "deletionTimestamp" "" .) -}}
+{{- range dig "status" "conditions" list . -}}
+{{- if and (eq .type "Ready") (eq .status "True") }}true{{ end -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}

@@ -10,12 +10,7 @@ spec:
   secretName: {{ include "flexlog.tlsSecretName" . }}
   issuerRef: {{ toJson .Values.tls.issuerRef }}
   commonName: {{ $name }}
-  dnsNames:
-    - "*.{{ include "flexlog.domain" . }}"
-    - {{ include "flexlog.service" . }}
-    - {{ $name }}.{{ .Release.Namespace }}.svc
-    - {{ $name }}.{{ .Release.Namespace }}
-    - {{ $name }}
+  dnsNames: {{ include "flexlog.dnsNames" . | splitList "," | toJson }}
   usages: [digital signature, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Always}
 {{- end }}

@@ -1,117 +1,41 @@
-{{- $hasTls := include "flexlog.tlsSecretName" . -}}
-{{- $scheme := ternary "HTTPS" "HTTP" (ne $hasTls "") -}}
+{{- $pod := include "flexlog.nodePod" . -}}
+{{- $name := include "flexlog.name" . -}}
+{{- /*
+With `Parallel`, Kubernetes replaces pods from the last to the first, and waits only for those that it has replaced. So
+it would stop a ready node while one with a lower number is down.
+*/}}
+{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $isUpdate := ne (dig "metadata" "annotations" "checksum/pod" "" $current) (sha256sum $pod) -}}
+{{- if and $isUpdate (ne (int .Values.forceRevision) .Release.Revision) -}}
+{{- $unready := "" -}}
+{{- range $index := until (int (min .Values.nodes (dig "spec" "replicas" 0 $current))) -}}
+{{- $podName := printf "%s-%d" $name $index -}}
+{{- if not (include "flexlog.isReady" (lookup "v1" "Pod" $.Release.Namespace $podName)) -}}
+{{- $unready = $podName -}}
+{{- else if $unready -}}
+{{- $advice := printf "Repeat the upgrade when all pods are ready, or accept an outage with --set forceRevision=%d" $.Release.Revision -}}
+{{- fail (printf "%s is not ready, and this update would stop %s too. %s" $unready $podName $advice) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "flexlog.name" . }}
   labels:
     {{- include "flexlog.labels" . | nindent 4 }}
+  annotations:
+    checksum/pod: {{ sha256sum $pod }}
 spec:
   replicas: {{ .Values.nodes }}
   serviceName: {{ include "flexlog.name" . }}-nodes
-  # No node is ready before a majority runs. Updates still replace one pod at a time.
+  # No node is ready before a majority runs.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
       {{- include "flexlog.nodeLabels" . | nindent 6 }}
   template:
-    metadata:
-      labels: {{ merge (include "flexlog.nodeLabels" . | fromYaml) .Values.podLabels | toJson }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
-    spec:
-      terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 15 }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq .Values.spread.zones "required") }}
-          labelSelector:
-            matchLabels:
-              {{- include "flexlog.nodeLabels" . | nindent 14 }}
-      affinity:
-        podAntiAffinity:
-          {{- $selector := dict "matchLabels" (include "flexlog.nodeLabels" . | fromYaml) }}
-          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
-          {{- if eq .Values.spread.hosts "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - {{ toJson $term }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm: {{ toJson $term }}
-          {{- end }}
-      {{- include "flexlog.pod" . | nindent 6 }}
-      containers:
-        - name: flexlog
-          args: [serve]
-          env:
-            - name: FLEXLOG_NAME
-              valueFrom:
-                fieldRef: {fieldPath: metadata.name}
-            {{- with .Values.zoneFieldPath }}
-            - name: FLEXLOG_ZONE
-              valueFrom:
-                fieldRef: {fieldPath: {{ quote . }}}
-            {{- end }}
-            {{- if dig "requests" "cpu" "" (.Values.resources | default dict) }}
-            # Rounded up. Without it a node would count all cores of its host.
-            - name: FLEXLOG_CORES
-              valueFrom:
-                resourceFieldRef: {resource: requests.cpu, divisor: "1"}
-            {{- end }}
-            # Below the mount point, which may hold lost+found.
-            - {name: FLEXLOG_DIR, value: /data/node}
-            - {name: FLEXLOG_LISTEN, value: {{ printf "%s:7480" .Values.bindAddress | quote }}}
-            - {name: FLEXLOG_HTTP, value: {{ printf "%s:8480" .Values.bindAddress | quote }}}
-            - {name: FLEXLOG_ADVERTISE, value: "$(FLEXLOG_NAME).{{ include "flexlog.domain" . }}:7480"}
-            - {name: FLEXLOG_PEERS, value: {{ include "flexlog.peers" . | quote }}}
-            - {name: FLEXLOG_ACCESS, value: {{ .Values.access }}}
-            - {name: FLEXLOG_SECRET_FILE, value: /etc/flexlog/secret/secret}
-            - {name: FLEXLOG_AREA_LIMIT, value: {{ quote .Values.storage.areaLimit }}}
-            - {name: FLEXLOG_REPLACE_AFTER, value: {{ quote .Values.replaceAfter }}}
-            - {name: FLEXLOG_DRAIN_TIMEOUT, value: "{{ .Values.drainTimeoutSeconds }}s"}
-            {{- if $hasTls }}
-            - {name: FLEXLOG_CERT, value: /etc/flexlog/tls/node.pem}
-            - {name: FLEXLOG_KEY, value: /etc/flexlog/tls/node.key}
-            - {name: FLEXLOG_HTTP_CERT, value: /etc/flexlog/tls/node.pem}
-            {{- end }}
-            {{- if include "flexlog.hasQuic" . }}
-            - {name: FLEXLOG_TRANSPORT, value: quic}
-            {{- end }}
-            {{- include "flexlog.adminEnv" . | nindent 12 }}
-            {{- range .Values.env }}
-            - {{ toJson . }}
-            {{- end }}
-          {{- with .Values.envFrom }}
-          envFrom: {{ toJson . }}
-          {{- end }}
-          ports:
-            - {name: log, containerPort: 7480}
-            {{- if include "flexlog.hasQuic" . }}
-            - {name: quic, containerPort: 7480, protocol: UDP}
-            {{- end }}
-            - {name: http, containerPort: 8480}
-          # /health answers while stores are opened and while the node waits, so no startup probe is needed.
-          livenessProbe:
-            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /ready, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 3
-          {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
-          # The Service must stop routing to the pod before its HTTP port closes.
-          lifecycle:
-            preStop:
-              sleep: {seconds: 5}
-          {{- end }}
-          resources: {{ .Values.resources | default dict | toJson }}
-          {{- include "flexlog.container" . | nindent 10 }}
-            - {name: data, mountPath: /data}
+    {{- $pod | nindent 4 }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
