@@ -53,7 +53,8 @@ pub trait Device: Send + Sync {
 
     /// Copies `parts`, one after the other, to `at`. `at` and the end must be within [`Device::len`].
     ///
-    /// Written bytes are readable immediately, and durable once a later fence completes.
+    /// Written bytes are readable immediately, and durable once a later fence completes. A bad block that begins among
+    /// them may be replaced, and the rest of it is then zero.
     ///
     /// # Errors
     /// Errors of the medium. After an error the device must not be written again.
@@ -98,6 +99,16 @@ pub trait Device: Send + Sync {
     /// The medium is gone or has changed. The device must not be written again.
     fn check_medium(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    /// The ranges in which reads have met a bad block since the last call.
+    fn take_bad_blocks(&mut self) -> Vec<Range<u64>> {
+        Vec::new()
+    }
+
+    /// Replaces the bad blocks of a range whose bytes are no longer needed. Returns whether the range can be written.
+    fn clear_bad_blocks(&mut self, _range: Range<u64>) -> bool {
+        true
     }
 
     /// Registers `wake`, which is called from any thread whenever a fence completes or fails after [`Device::fence`]

@@ -3,6 +3,9 @@
 //! Recovery relies on three rules. An entry's `fenced` address is covered by a completed fence. A segment's generation
 //! is below a limit that was already durable. The first entry of a segment has the end address of the previous one.
 
+mod bad_segments;
+
+use std::collections::BTreeSet;
 use std::io;
 
 use flexlog_protocol::Record;
@@ -59,6 +62,8 @@ pub(crate) struct Log<D> {
     /// The number of segments that the area durably has.
     durable_segments: u32,
     failed: Failure,
+    /// The slots of the segments in use that have a bad block.
+    bad_slots: BTreeSet<usize>,
     /// The medium refused to grow. It is asked again when space is needed.
     medium_full: bool,
     /// The number of free segments that even log entries and checkpoints must leave.
@@ -119,13 +124,15 @@ impl<D: Device> Log<D> {
             superblock_write: None,
             durable_segments: superblock.segments,
             failed: Failure::default(),
+            bad_slots: BTreeSet::new(),
             medium_full: false,
             min_free: 1,
             buffer: Vec::new(),
             buffered_at: 0,
             entry_start: 0,
         };
-        match resume.head {
+        log.check_bad_blocks();
+        match resume.head.filter(|head| !log.bad_slots.contains(head)) {
             Some(head) => {
                 log.head = head;
                 log.base = layout::start_of(head, superblock.segment_bytes);
@@ -177,8 +184,9 @@ impl<D: Device> Log<D> {
         u64::from(self.segment_bytes)
     }
 
+    /// The number of usable segments at the area's limit.
     pub(crate) fn max_segments(&self) -> usize {
-        self.max_segments
+        self.max_segments.saturating_sub(self.segments.retired())
     }
 
     /// Segments that are free, or that the area may still grow by.
@@ -231,7 +239,7 @@ impl<D: Device> Log<D> {
         StoreError::Full {
             what: self.what.clone(),
             used: self.segments.used() as u64 * self.segment_bytes(),
-            limit: self.max_segments as u64 * self.segment_bytes(),
+            limit: self.max_segments() as u64 * self.segment_bytes(),
         }
     }
 
@@ -523,7 +531,9 @@ impl<D: Device> Log<D> {
         {
             self.fenced = address;
             self.fence_in_flight = None;
-            self.segments.free_up_to(address);
+            if self.segments.free_up_to(address) > 0 {
+                self.check_bad_blocks();
+            }
             // The fence has also made the file's length durable up to this segment.
             self.durable_segments = self.durable_segments.max(head as u32 + 1);
         }

@@ -14,6 +14,8 @@
 //! in entry headers never decreases. These few segments stay in memory until their entries are
 //! [replayed](Reader::replay); the others are scanned then.
 
+mod unreadable;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Deref, Range};
@@ -24,6 +26,7 @@ use flexlog_protocol::media::Device;
 use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Assign, Body, Entry, Lsn, Token};
 use memmap2::MmapMut;
+use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
 
 use crate::codec::{CONTINUE, Checkpoint, Continue, PART_META, PartMeta, StagedMeta, Truncate, Truncation};
@@ -204,13 +207,15 @@ pub(crate) struct Reader<'a, D> {
     seed: u32,
     pub(crate) segment_bytes: u64,
     pub(crate) slots: usize,
+    /// The ranges of the area that gave an error, and were taken for zeros.
+    unreadable: Mutex<Vec<Range<u64>>>,
 }
 
 impl<'a, D: Device> Reader<'a, D> {
     pub(crate) fn new(device: &'a D, superblock: &Superblock) -> Self {
         let segment_bytes = superblock.segment_bytes;
         let slots = (device.len().saturating_sub(HEAD_BYTES) / segment_bytes) as usize;
-        Self { device, seed: layout::seed(superblock.store), segment_bytes, slots }
+        Self { device, seed: layout::seed(superblock.store), segment_bytes, slots, unreadable: Mutex::default() }
     }
 
     /// Converts an offset in a segment to an area offset.
@@ -227,7 +232,7 @@ impl<'a, D: Device> Reader<'a, D> {
             return Ok(SegmentBytes::Mapped(bytes));
         }
         let mut bytes = MmapMut::map_anon(len)?;
-        self.device.read(at, &mut bytes)?;
+        self.read(at, &mut bytes)?;
         Ok(SegmentBytes::Read(bytes))
     }
 
@@ -329,7 +334,7 @@ impl<'a, D: Device> Reader<'a, D> {
                 // Intact entries may follow a lost first entry, and prove that it was durable.
                 None if self.device.is_blank(self.area_offset(slot, 0) + probe, self.segment_bytes - probe) => {
                     let mut bytes = vec![0; probe as usize];
-                    self.device.read(self.area_offset(slot, 0), &mut bytes)?;
+                    self.read(self.area_offset(slot, 0), &mut bytes)?;
                     self.scan_bytes(&bytes, slot, &mut facts);
                 }
                 None => headless.push(slot),
@@ -339,7 +344,9 @@ impl<'a, D: Device> Reader<'a, D> {
         scanned.facts.join(facts);
         let newest = links.last_key_value().map_or(0, |(generation, _)| *generation);
         scanned.facts.generation = scanned.facts.generation.max(newest);
-        self.search(links, scanned)
+        let found = self.search(links, scanned)?;
+        self.check_end(&found)?;
+        Ok(found)
     }
 
     /// Finds the log after scanning every segment.
@@ -424,7 +431,7 @@ impl<'a, D: Device> Reader<'a, D> {
     /// The generation and body of a segment's first entry, if it is valid.
     pub(crate) fn first_entry(&self, slot: usize) -> io::Result<Option<(u32, Continue)>> {
         let mut bytes = [0; ENTRY_HEADER + CONTINUE];
-        self.device.read(self.area_offset(slot, 0), &mut bytes)?;
+        self.read(self.area_offset(slot, 0), &mut bytes)?;
         Ok(self.decode_first(&bytes, slot))
     }
 

@@ -84,6 +84,8 @@ pub(crate) enum SegmentState {
     Live,
     /// It is free once the checkpoint that ends at this address is durable.
     PendingFree(LogAddress),
+    /// It has a bad block that cannot be cleared, and is never written again.
+    Retired,
 }
 
 /// One segment.
@@ -116,6 +118,10 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
+    fn is_used(&self) -> bool {
+        matches!(self.state, SegmentState::Live | SegmentState::PendingFree(_))
+    }
+
     /// The spans whose live records pin the segment.
     pub(crate) fn pinning_spans(&self) -> impl Iterator<Item = (Color, Span)> {
         self.stored.iter().chain(self.assigned_elsewhere.iter())
@@ -129,6 +135,7 @@ pub(crate) struct Segments {
     /// A stack of the free slots.
     free: Vec<usize>,
     pending_free: usize,
+    retired: usize,
     /// The dropped appends that are still in the area, each with the generation of its segment.
     dropped: FxHashMap<Token, u32>,
 }
@@ -148,6 +155,7 @@ impl Segments {
         let count = |state| self.list.iter().filter(|segment| segment.state == state).count();
         self.free.iter().all(|slot| self.list[*slot].state == SegmentState::Free)
             && self.free.len() == count(SegmentState::Free)
+            && self.retired == count(SegmentState::Retired)
             && self.used() == count(SegmentState::Live) + self.pending_free
     }
 
@@ -162,7 +170,19 @@ impl Segments {
 
     /// The number of segments that are live or waiting to be freed.
     pub(crate) fn used(&self) -> usize {
-        self.list.len() - self.free.len()
+        self.list.len() - self.free.len() - self.retired
+    }
+
+    pub(crate) fn retired(&self) -> usize {
+        self.retired
+    }
+
+    /// Takes a free segment out of use.
+    pub(crate) fn retire(&mut self, slot: usize) {
+        debug_assert_eq!(self.list[slot].state, SegmentState::Free);
+        self.free.retain(|free| *free != slot);
+        self.list[slot].state = SegmentState::Retired;
+        self.retired += 1;
     }
 
     #[inline]
@@ -186,7 +206,7 @@ impl Segments {
 
     /// The colors that have numbers in a segment which is not free. They may repeat.
     pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
-        let used = self.list.iter().filter(|segment| segment.state != SegmentState::Free);
+        let used = self.list.iter().filter(|segment| segment.is_used());
         used.flat_map(|segment| segment.stored.iter().chain(segment.assigned.iter())).map(|(color, _)| color)
     }
 
@@ -322,7 +342,7 @@ impl Segments {
 
     /// The generations of the segments that recovery may read.
     pub(crate) fn generations(&self) -> Vec<u32> {
-        let used = self.list.iter().filter(|segment| segment.state != SegmentState::Free);
+        let used = self.list.iter().filter(|segment| segment.is_used());
         used.map(|segment| segment.generation).collect()
     }
 

@@ -591,7 +591,8 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             self.committed = self.committed.max(upto);
             self.policy.on_commit();
         }
-        if self.policy.take_recheck(self.is_short_of_space()) {
+        self.leave_bad_head()?;
+        if self.policy.take_recheck(self.is_short_of_space()) || self.log.has_bad_segment() {
             self.update_checkpoint_need();
         }
         if self.must_close_head() {

@@ -10,12 +10,15 @@ use std::path::{Path, PathBuf};
 use flexlog_protocol::media::{AreaReader, Device};
 use rustix::fs::{major, minor};
 
+use super::bad_blocks::BLOCK;
 use super::mmap::ReadMap;
 use super::{AreaFile, FsKind, Mapping, MmapDevice, fs_kind, open_pmem2, unnamed_file};
+use crate::layout::{HEAD_BYTES, is_zero};
 
 pub(super) const OUTLIVES: &str = "outlives the machine";
+const UNCONFIRMED: &str = "may not outlive the machine: the firmware reports no persistence domain";
 
-/// The bytes that are compared or zeroed at a time.
+/// The bytes that are compared at a time.
 const STEP: usize = 64 << 10;
 static ZEROS: [u8; STEP] = [0; STEP];
 
@@ -51,11 +54,32 @@ impl Devdax {
         Some(Self { bytes, sysfs })
     }
 
-    /// The kernel offers volatile memory as devdax too, but only persistent memory is on an NVDIMM bus.
+    /// The kernel offers volatile memory as devdax too.
     pub(super) fn guarantee(&self) -> &'static str {
-        let is_nvdimm = self.sysfs.iter().any(|name| name.as_encoded_bytes().starts_with(b"ndbus"));
-        if is_nvdimm { OUTLIVES } else { "volatile memory: does not outlive the machine" }
+        guarantee_of_region(&self.sysfs).unwrap_or("volatile memory: does not outlive the machine")
     }
+}
+
+/// The guarantee of the NVDIMM region that has the device at this path in sysfs; `None` if it is in no such region.
+/// RAM that `memmap=` reserves is on an NVDIMM bus too, but has no persistence domain. Old firmware reports none either.
+fn guarantee_of_region(sysfs: &Path) -> Option<&'static str> {
+    let is_bus = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"ndbus"));
+    let region = sysfs.ancestors().find(|path| path.parent().is_some_and(is_bus))?;
+    let domain = fs::read_to_string(region.join("persistence_domain")).unwrap_or_default();
+    Some(if domain.trim().is_empty() { UNCONFIRMED } else { OUTLIVES })
+}
+
+/// The guarantee of a file that is mapped with `MAP_SYNC`. That flag is all that is known of a stacked block device.
+pub(super) fn guarantee_of_file(file: &File) -> &'static str {
+    let sysfs = file.metadata().and_then(|found| {
+        fs::canonicalize(format!("/sys/dev/block/{}:{}", major(found.dev()), minor(found.dev())))
+    });
+    sysfs.ok().and_then(|sysfs| guarantee_of_region(&sysfs)).unwrap_or(OUTLIVES)
+}
+
+/// The error text for a write to a bad block that cannot be replaced.
+pub(super) fn unwritable(area: &Path, at: u64) -> String {
+    format!("{}: the memory at byte {at} is bad, and cannot be written", area.display())
 }
 
 /// Locks a device until it is closed. The lock of a folder is not enough, since two folders may link to one device.
@@ -74,7 +98,7 @@ fn require(path: &Path) -> io::Result<Devdax> {
     Devdax::at(path).ok_or_else(|| io::Error::other(format!("{} is not a devdax device", path.display())))
 }
 
-/// Whether all bytes of the devdax device at `path` are zero.
+/// Whether all readable bytes of the devdax device at `path` are zero, and its superblocks can be written.
 ///
 /// # Errors
 /// It is not such a device, or cannot be mapped.
@@ -89,7 +113,7 @@ pub fn is_zeroed(path: &Path) -> io::Result<bool> {
             return Ok(false);
         }
     }
-    Ok(true)
+    Ok(!map.has_lost(0..HEAD_BYTES))
 }
 
 /// Durably overwrites the devdax device at `path` with zeros.
@@ -103,9 +127,12 @@ pub fn zero(path: &Path) -> io::Result<()> {
     } else {
         Box::new(MmapDevice::open(path, Mapping { limit: bytes, prefault: false })?)
     };
-    for at in (0..bytes).step_by(STEP) {
-        let len = (bytes - at).min(STEP as u64) as usize;
-        device.write(at, &[&ZEROS[..len]])?;
+    for at in (0..bytes).step_by(BLOCK as usize) {
+        let len = (bytes - at).min(BLOCK) as usize;
+        // A bad block reads as zeros, and cannot be written.
+        if !device.slice(at, len).is_some_and(is_zero) {
+            device.write(at, &[&ZEROS[..len]])?;
+        }
     }
     let fence = device.fence()?;
     device.wait(fence)
@@ -123,10 +150,17 @@ mod tests {
             fs::create_dir_all(&entry).unwrap();
             fs::write(entry.join("size"), "2097152\n").unwrap();
             std::os::unix::fs::symlink(subsystem, entry.join("subsystem")).unwrap();
-            Devdax::from_sysfs(&entry).map(|device| (device.bytes, device.guarantee() == OUTLIVES))
+            Devdax::from_sysfs(&entry).map(|device| (device.bytes, device.guarantee()))
         };
-        assert_eq!(describe("ndbus0/region0/dax0.0", "../bus/dax"), Some((2 << 20, true)));
-        assert_eq!(describe("hmem.0/dax1.0", "../bus/dax"), Some((2 << 20, false)));
+        for (region, domain) in [("ndbus0/region0", "memory_controller\n"), ("ndbus0/region1", "\n")] {
+            fs::create_dir_all(root.path().join(region)).unwrap();
+            fs::write(root.path().join(region).join("persistence_domain"), domain).unwrap();
+        }
+        assert_eq!(describe("ndbus0/region0/dax0.1/dax0.0", "../bus/dax"), Some((2 << 20, OUTLIVES)));
+        for reserved in ["ndbus0/region1/dax1.0", "e820_pmem/ndbus1/region2/dax2.0"] {
+            assert_eq!(describe(reserved, "../bus/dax"), Some((2 << 20, UNCONFIRMED)));
+        }
+        assert!(describe("hmem.0/dax3.0", "../bus/dax").is_some_and(|(_, text)| text.starts_with("volatile")));
         assert_eq!(describe("mtd0", "../class/mtd"), None);
     }
 

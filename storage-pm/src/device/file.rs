@@ -14,6 +14,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FallocateFlags, fallocate};
 
+use super::bad_blocks::{self, is_bad_block};
 use super::mmap::ReadMap;
 use super::space::{allocate, fill_holes, leaves_reserve, write_in_place};
 use super::spacing::Spacing;
@@ -72,6 +74,8 @@ const SMALL_BATCH_BYTES: usize = 32 << 10;
 const MAX_REUSED_BYTES: usize = 16 << 20;
 /// Longer reads use a system call, which costs less than the page faults of a mapping.
 const MAX_MAPPED_READ: usize = 64 << 10;
+/// The most failed reads that are remembered. A later read finds the other bad blocks again.
+const MAX_FAILED_READS: usize = 4096;
 
 impl Batch {
     fn push(&mut self, at: u64, parts: &[&[u8]]) {
@@ -175,6 +179,8 @@ pub struct FileDevice {
     in_flight: Option<Arc<Batch>>,
     spare: Batch,
     is_dax: bool,
+    /// The reads that have met a bad block, until the store takes them.
+    failed_reads: Mutex<Vec<Range<u64>>>,
     started: u64,
     /// When the last fence was started, until the caller waits for it.
     started_at: Option<Instant>,
@@ -221,6 +227,7 @@ impl FileDevice {
             in_flight: None,
             spare: Batch::default(),
             is_dax,
+            failed_reads: Mutex::default(),
             started: 0,
             started_at: None,
             has_waited: false,
@@ -229,6 +236,14 @@ impl FileDevice {
             shared,
             worker: Some(worker),
         })
+    }
+
+    #[cold]
+    fn note_failed_read(&self, range: Range<u64>, error: &io::Error) {
+        let mut failed = self.failed_reads.lock();
+        if is_bad_block(error) && failed.len() < MAX_FAILED_READS {
+            failed.push(range);
+        }
     }
 
     fn recycle_batch(&mut self) {
@@ -338,6 +353,16 @@ impl Device for FileDevice {
         self.area.check_medium()
     }
 
+    #[inline]
+    fn take_bad_blocks(&mut self) -> Vec<Range<u64>> {
+        std::mem::take(self.failed_reads.get_mut())
+    }
+
+    fn clear_bad_blocks(&mut self, range: Range<u64>) -> bool {
+        // Otherwise a truncated file would be refilled with zeros unnoticed. The next fence syncs the new blocks.
+        self.check_medium().and_then(|()| bad_blocks::clear(&self.area.file, range, |_| false)).is_ok()
+    }
+
     fn on_fenced(&mut self, wake: Box<dyn Fn() + Send + Sync>) {
         self.shared.state.lock().wake = Some(wake.into());
     }
@@ -345,7 +370,8 @@ impl Device for FileDevice {
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
         self.area.check(at, into.len())?;
         if into.len() > MAX_MAPPED_READ || !self.shared.read_mapped(at, into) {
-            self.area.file.read_exact_at(into, at)?;
+            let range = at..at + into.len() as u64;
+            self.area.file.read_exact_at(into, at).inspect_err(|error| self.note_failed_read(range, error))?;
         }
         if let Some(batch) = &self.in_flight {
             batch.overlay(at, into);
@@ -512,7 +538,12 @@ fn write_when_possible(file: &File, batch: &Batch, shared: &Shared, path: &Path)
 
 fn write_out(file: &File, batch: &Batch) -> io::Result<()> {
     for run in &batch.runs {
-        file.write_all_at(&batch.bytes[run.start..run.start + run.len], run.at)?;
+        let write = || file.write_all_at(&batch.bytes[run.start..run.start + run.len], run.at);
+        match write() {
+            // The kernel has to read a block of which only a part is written.
+            Err(error) if is_bad_block(&error) && bad_blocks::clear(file, run.at..run.end(), |_| false)? > 0 => write()?,
+            result => result?,
+        }
     }
     file.sync_data()
 }

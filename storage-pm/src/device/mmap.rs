@@ -14,8 +14,8 @@
 //! back.
 //!
 //! If lines are written back by msync (`FLEXLOG_FLUSH=msync`, or an unknown processor), a fence can fail. That is
-//! final: the device then serves only reads. The same holds once a page of the area is lost (`sigbus.rs`); on
-//! persistent memory, only once such a page is written.
+//! final: the device then serves only reads. The same holds for a write to a lost page (`sigbus.rs`) that cannot be
+//! replaced (`bad_blocks.rs`).
 //!
 //! `ReadMap` is the mapping through which the `file` device reads, and `MappedFile` that of a small side file.
 #![allow(unsafe_code)]
@@ -31,11 +31,11 @@ use std::sync::atomic::{Ordering, compiler_fence};
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
-use super::dax::{self, Devdax, OUTLIVES};
+use super::dax::{self, Devdax};
 use super::persist::{Flush, LINE, Persist};
 use super::sigbus::SigbusGuard;
 use super::space::{allocate, allocate_written, fill_holes, leaves_reserve};
-use super::{AreaFile, Failure, FsKind, fs_kind};
+use super::{AreaFile, Failure, FsKind, bad_blocks, fs_kind};
 
 /// Pages are faulted in this much at a time, so that no write waits for long.
 const CHUNK: u64 = 256 << 10;
@@ -113,6 +113,15 @@ fn with_map_sync(map: MmapRaw, file: &File) -> io::Result<MmapRaw> {
     Ok(map)
 }
 
+/// Maps `len` bytes of an area for writing. The guard must be dropped first.
+fn map_area(area: &AreaFile, medium: &Medium, len: usize) -> io::Result<(SigbusGuard, MmapRaw)> {
+    let mut map = MmapOptions::new().len(len).map_raw(&*area.file)?;
+    if *medium == Medium::DaxFile {
+        map = with_map_sync(map, &area.file)?;
+    }
+    Ok((SigbusGuard::new(map.as_ptr(), map.len())?, map))
+}
+
 /// A device that maps persistent memory, or a file on tmpfs, whose data survives the process but not the machine.
 #[derive(Debug)]
 pub struct MmapDevice {
@@ -167,11 +176,7 @@ impl MmapDevice {
             address_space(&area, options.limit)?
         };
         let len = area.len;
-        let mut map = MmapOptions::new().len(mapped_bytes).map_raw(&*area.file)?;
-        if medium == Medium::DaxFile {
-            map = with_map_sync(map, &area.file)?;
-        }
-        let guard = SigbusGuard::new(map.as_ptr(), map.len())?;
+        let (guard, map) = map_area(&area, &medium, mapped_bytes)?;
         let mut device = Self {
             area,
             medium,
@@ -214,25 +219,51 @@ impl MmapDevice {
         Ok(())
     }
 
-    /// Fails the device if a page of the area was lost, since writes to it are discarded.
+    /// Fails the device if a page that was just written is lost, or the file was truncated. A bad block that is only
+    /// read merely damages its records, which are then repaired.
     #[inline]
     fn check_pages(&mut self, written: Range<u64>) -> io::Result<()> {
-        if !self.guard.any_lost() {
-            return Ok(());
-        }
-        // A bad block of persistent memory that is only read merely damages its records, which are then repaired.
-        if self.medium != Medium::Tmpfs && self.guard.lost(written).is_none() && self.check_medium().is_ok() {
-            return self.failed.check();
-        }
-        Err(self.lost_pages())
+        if self.guard.any_lost() { self.check_lost_pages(written) } else { Ok(()) }
     }
 
     #[cold]
-    fn lost_pages(&mut self) -> io::Error {
-        let lost = self.guard.lost(0..self.area.len).unwrap_or_default();
-        let what = || format!("{}: the memory at byte {lost} cannot be used", self.area.path.display());
-        let why = self.check_medium().map_or_else(|error| error.to_string(), |()| what());
-        self.failed.note(io::ErrorKind::Other, why)
+    fn check_lost_pages(&mut self, written: Range<u64>) -> io::Result<()> {
+        let why = match (self.guard.lost(written), &self.medium) {
+            (None, Medium::Devdax(_)) => None,
+            (lost, _) => match self.check_medium() {
+                Ok(()) => lost.map(|at| dax::unwritable(&self.area.path, at)),
+                Err(error) => Some(error.to_string()),
+            },
+        };
+        match why {
+            Some(why) => Err(self.failed.note(io::ErrorKind::Other, why)),
+            None => self.failed.check(),
+        }
+    }
+
+    /// Repeats a write that has met a lost page, once that is replaced.
+    #[cold]
+    fn write_again_if_lost(&mut self, parts: &[&[u8]], written: Range<u64>) -> io::Result<()> {
+        if self.guard.has_lost_only_after(&written) && self.clear_bad_blocks(written.clone()) {
+            self.write_copied(written.start, parts, (written.end - written.start) as usize);
+        }
+        self.check_lost_pages(written)
+    }
+
+    /// Replaces the bad blocks that begin in a range of a file, and maps it again in place of the guard's zeros.
+    fn replace_blocks(&mut self, range: Range<u64>) -> io::Result<()> {
+        self.failed.check()?;
+        // Otherwise a truncated file would be refilled with zeros unnoticed.
+        self.check_medium()?;
+        self.persist.fence();
+        bad_blocks::clear(&self.area.file, range, |block| self.guard.lost(block).is_some())?;
+        let (guard, map) = map_area(&self.area, &self.medium, self.map.len())?;
+        self.guard = guard;
+        self.map = map;
+        self.faulted.clear();
+        self.chunk = usize::MAX;
+        self.line_at = NO_LINE;
+        Ok(())
     }
 
     fn mark_dirty(&mut self, at: u64, end: u64) -> io::Result<()> {
@@ -379,7 +410,7 @@ impl Device for MmapDevice {
     fn describe(&self) -> String {
         let (medium, guarantee) = match &self.medium {
             Medium::Tmpfs => ("tmpfs", "does not outlive the machine"),
-            Medium::DaxFile => ("a DAX file", OUTLIVES),
+            Medium::DaxFile => ("a DAX file", dax::guarantee_of_file(&self.area.file)),
             Medium::Devdax(device) => ("a devdax device", device.guarantee()),
         };
         format!("mmap on {medium}, {} ({guarantee})", self.persist.flush().name())
@@ -441,7 +472,7 @@ impl Device for MmapDevice {
         } else {
             self.write_copied(at, parts, total);
         }
-        self.check_pages(at..end)
+        if self.guard.any_lost() { self.write_again_if_lost(parts, at..end) } else { Ok(()) }
     }
 
     #[inline]
@@ -472,8 +503,11 @@ impl Device for MmapDevice {
             Medium::Tmpfs => {}
             // The kernel flushes every page that was mapped writable.
             Medium::DaxFile => self.area.file.sync_all()?,
-            // SAFETY: the whole device is mapped.
-            Medium::Devdax(_) => unsafe { self.persist.write_back(self.map.as_ptr(), self.map.len()) },
+            Medium::Devdax(_) => {
+                bad_blocks::probe(self.slice(0, self.map.len()).unwrap_or_default());
+                // SAFETY: the whole device is mapped.
+                unsafe { self.persist.write_back(self.map.as_ptr(), self.map.len()) };
+            }
         }
         let fence = self.fence()?;
         self.wait(fence)
@@ -481,6 +515,18 @@ impl Device for MmapDevice {
 
     fn check_medium(&self) -> io::Result<()> {
         self.area.check_medium()
+    }
+
+    #[inline]
+    fn take_bad_blocks(&mut self) -> Vec<Range<u64>> {
+        self.guard.take_lost()
+    }
+
+    fn clear_bad_blocks(&mut self, range: Range<u64>) -> bool {
+        match self.medium {
+            Medium::Devdax(_) => self.guard.lost(range).is_none(),
+            Medium::Tmpfs | Medium::DaxFile => self.replace_blocks(range).is_ok(),
+        }
     }
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
@@ -539,6 +585,11 @@ impl ReadMap {
         Ok(Self { guard: SigbusGuard::new(map.as_ptr(), map.len())?, map })
     }
 
+    /// Whether a read has met a bad block in this range.
+    pub(super) fn has_lost(&self, range: Range<u64>) -> bool {
+        self.guard.lost(range).is_some()
+    }
+
     /// Copies bytes from `at`, and returns whether they are valid. If not, the mapping is unusable: the area has
     /// outgrown it, or an unreadable page was permanently replaced by zeros.
     pub(super) fn copy(&self, at: u64, into: &mut [u8]) -> bool {
@@ -586,6 +637,41 @@ mod tests {
     fn a_character_device_is_not_mistaken_for_tmpfs() {
         let error = MmapDevice::open(Path::new("/dev/null"), Mapping { limit: 1 << 20, prefault: false }).unwrap_err();
         assert!(error.to_string().contains("neither a file nor a devdax device"), "{error}");
+    }
+
+    /// A device with two pages of sevens, of which the second is lost.
+    fn with_lost_page(folder: &Path) -> MmapDevice {
+        let mut device = MmapDevice::open(&folder.join("area"), Mapping { limit: 1 << 20, prefault: false }).unwrap();
+        device.grow(8192).unwrap();
+        device.write(0, &[&[7; 8192]]).unwrap();
+        device.area.file.set_len(4096).unwrap();
+        bad_blocks::probe(device.slice(0, 8192).unwrap());
+        device.area.file.set_len(8192).unwrap();
+        let lost = device.take_bad_blocks();
+        assert_eq!((lost.len(), &lost[0]), (1, &(4096..8192)));
+        device
+    }
+
+    #[test]
+    fn a_write_replaces_a_lost_page_that_begins_in_it() {
+        let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+        let mut device = with_lost_page(folder.path());
+        device.write(4090, &[b"across the pages"]).unwrap();
+        device.write(5000, &[b"later"]).unwrap();
+        device.fence().unwrap();
+        let bytes = std::fs::read(&device.area.path).unwrap();
+        assert!(bytes[4089..].starts_with(b"\x07across the pages") && bytes[5000..].starts_with(b"later"));
+    }
+
+    #[test]
+    fn a_write_into_the_middle_of_a_lost_page_is_final() {
+        let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+        let mut device = with_lost_page(folder.path());
+        device.write(0, &[b"elsewhere"]).unwrap();
+        // The file has the page again, and a new mapping would hide that the bytes before the write are gone.
+        let error = device.write(5000, &[b"lost"]).unwrap_err();
+        assert!(error.to_string().contains("byte 4096"), "{error}");
+        assert!(device.fence().is_err());
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{AtFlags, Mode, OFlags, StatxAttributes, StatxFlags, open, openat, statx};
 
 mod area;
+pub(crate) mod bad_blocks;
 pub mod dax;
 pub mod file;
 pub mod mmap;
@@ -224,6 +226,15 @@ impl Device for AnyDevice {
 
     fn check_medium(&self) -> io::Result<()> {
         each!(self, device => device.check_medium())
+    }
+
+    #[inline]
+    fn take_bad_blocks(&mut self) -> Vec<Range<u64>> {
+        each!(self, device => device.take_bad_blocks())
+    }
+
+    fn clear_bad_blocks(&mut self, range: Range<u64>) -> bool {
+        each!(self, device => device.clear_bad_blocks(range))
     }
 
     fn on_fenced(&mut self, wake: Box<dyn Fn() + Send + Sync>) {

@@ -11,6 +11,7 @@
 use std::ffi::{CStr, c_int};
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
@@ -23,7 +24,7 @@ use super::dax::{self, Devdax, OUTLIVES};
 use super::persist::LINE;
 use super::pmem2_sys as sys;
 use super::sigbus::SigbusGuard;
-use super::{AreaFile, FsKind, fs_kind};
+use super::{AreaFile, FsKind, bad_blocks, fs_kind};
 
 /// The whole lines of a part are streamed if they exceed this size, which is libpmem2's own threshold. Everything else
 /// is copied, and written back together with its neighbours.
@@ -307,18 +308,43 @@ impl Pmem2Device {
         Ok(Self { area: AreaFile { len, ..area }, medium, fixed, map, fences: 0 })
     }
 
-    /// Called after pages were lost. Fails if one of them was just written, since that write is lost. A bad block that
-    /// is only read merely damages its records, which are then repaired.
+    fn copy(&mut self, at: u64, parts: &[&[u8]]) {
+        if let Some(map) = &self.map {
+            // SAFETY: the callers have checked the range, and `len` is within the mapping. Slices of it end before this
+            // takes `&mut self`, and other processes are kept out by the lock on the store's folder.
+            unsafe { map.copy(at as usize, parts) };
+        }
+    }
+
+    fn lost(&self, within: Range<u64>) -> Option<u64> {
+        self.map.as_ref()?.guard.lost(within)
+    }
+
+    /// Repeats a write that has met a lost page, once that is replaced, and fails if it cannot be. A bad block that is
+    /// only read merely damages its records, which are then repaired.
     #[cold]
-    fn check_pages(&self, at: u64, len: u64) -> io::Result<()> {
-        self.check_medium()?;
-        match self.map.as_ref().and_then(|map| map.guard.lost(at..at + len)) {
-            Some(lost) => {
-                let what = format!("{}: the memory at byte {lost} cannot be written", self.area.path.display());
-                Err(io::Error::other(what))
-            }
+    fn write_again_if_lost(&mut self, parts: &[&[u8]], written: Range<u64>) -> io::Result<()> {
+        if !self.fixed {
+            self.check_medium()?;
+        }
+        let may_replace = self.map.as_ref().is_some_and(|map| map.guard.has_lost_only_after(&written));
+        if may_replace && self.clear_bad_blocks(written.clone()) {
+            self.copy(written.start, parts);
+        }
+        match self.lost(written) {
+            Some(lost) => Err(io::Error::other(dax::unwritable(&self.area.path, lost))),
             None => Ok(()),
         }
+    }
+
+    /// Replaces the bad blocks that begin in a range of a file, and maps it again in place of the guard's zeros.
+    fn replace_blocks(&mut self, range: Range<u64>) -> io::Result<()> {
+        // Otherwise a truncated file would be refilled with zeros unnoticed.
+        self.check_medium()?;
+        bad_blocks::clear(&self.area.file, range, |block| self.lost(block).is_some())?;
+        let what = self.area.path.display().to_string();
+        self.map = Some(Arc::new(Map::new(&self.area.file, self.area.len, &what)?));
+        Ok(())
     }
 }
 
@@ -340,7 +366,7 @@ fn medium(area: &AreaFile, granularity: Granularity) -> io::Result<String> {
         (None, FsKind::Memory) => ("tmpfs", "does not outlive the machine"),
         (None, FsKind::Disk) if forced => ("the page cache of a disk", "does not outlive the machine"),
         // Older kernels do not report DAX, but a successful mapping with MAP_SYNC proves it.
-        (None, FsKind::Dax | FsKind::Disk) => ("a DAX file", OUTLIVES),
+        (None, FsKind::Dax | FsKind::Disk) => ("a DAX file", dax::guarantee_of_file(&area.file)),
     };
     let (forced, condition) = match (forced, guarantee) {
         (true, OUTLIVES) => (", forced by PMEM2_FORCE_GRANULARITY", " if that is true"),
@@ -382,14 +408,11 @@ impl Device for Pmem2Device {
     }
 
     fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()> {
-        self.area.check(at, parts.iter().map(|part| part.len()).sum())?;
-        if let Some(map) = &self.map {
-            // SAFETY: the range was checked, and `len` is within the mapping. Slices of it end before this takes
-            // `&mut self`, and other processes are kept out by the lock on the store's folder.
-            unsafe { map.copy(at as usize, parts) };
-            if map.guard.any_lost() {
-                return self.check_pages(at, parts.iter().map(|part| part.len() as u64).sum());
-            }
+        let total = parts.iter().map(|part| part.len()).sum();
+        self.area.check(at, total)?;
+        self.copy(at, parts);
+        if self.map.as_ref().is_some_and(|map| map.guard.any_lost()) {
+            return self.write_again_if_lost(parts, at..at + total as u64);
         }
         Ok(())
     }
@@ -413,8 +436,11 @@ impl Device for Pmem2Device {
     fn drop_caches(&mut self) -> io::Result<()> {
         // A process that was killed between a store and its flush has left bytes that only the processor's cache has.
         match &self.map {
-            // SAFETY: the whole device is mapped.
-            Some(map) if self.fixed => unsafe { map.write_back(0, self.area.len as usize) },
+            Some(map) if self.fixed => {
+                bad_blocks::probe(self.slice(0, self.area.len as usize).unwrap_or_default());
+                // SAFETY: the whole device is mapped.
+                unsafe { map.write_back(0, self.area.len as usize) };
+            }
             // The kernel flushes every page that was mapped writable.
             _ => self.area.file.sync_all()?,
         }
@@ -423,6 +449,14 @@ impl Device for Pmem2Device {
 
     fn check_medium(&self) -> io::Result<()> {
         self.area.check_medium()
+    }
+
+    fn take_bad_blocks(&mut self) -> Vec<Range<u64>> {
+        self.map.as_ref().map(|map| map.guard.take_lost()).unwrap_or_default()
+    }
+
+    fn clear_bad_blocks(&mut self, range: Range<u64>) -> bool {
+        if self.fixed { self.lost(range).is_none() } else { self.replace_blocks(range).is_ok() }
     }
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 /// The possible page sizes: a normal page, or the huge pages of devdax.
 const PAGE_SIZES: [usize; 3] = [4 << 10, 2 << 20, 1 << 30];
 /// The number of lost pages tracked per mapping. Beyond that, the whole mapping is treated as lost.
-const MAX_LOST_PAGES: usize = 32;
+const MAX_LOST_PAGES: usize = 1024;
 
 /// The handler's record of a mapping. It is reused but never freed, because the handler may read it at any time.
 #[derive(Default)]
@@ -29,7 +29,9 @@ struct GuardedMapping {
     /// The number of pages that are replaced, or about to be.
     count: AtomicUsize,
     /// The byte ranges of those pages, relative to `start`.
-    pages: [(AtomicUsize, AtomicUsize); MAX_LOST_PAGES],
+    pages: Vec<(AtomicUsize, AtomicUsize)>,
+    /// The number of pages that [`SigbusGuard::take_lost`] has returned.
+    taken: AtomicUsize,
     next: AtomicPtr<GuardedMapping>,
 }
 
@@ -63,7 +65,8 @@ impl SigbusGuard {
         install()?;
         let free = |mapping: &&GuardedMapping| !mapping.in_use.swap(true, Ordering::AcqRel);
         let mapping = guarded_mappings().find(free).unwrap_or_else(|| {
-            let new = Box::leak(Box::new(GuardedMapping { in_use: true.into(), ..GuardedMapping::default() }));
+            let pages = std::iter::repeat_with(Default::default).take(MAX_LOST_PAGES).collect();
+            let new = Box::leak(Box::new(GuardedMapping { in_use: true.into(), pages, ..GuardedMapping::default() }));
             let mut first = FIRST.load(Ordering::Acquire);
             loop {
                 new.next.store(first, Ordering::Release);
@@ -79,6 +82,7 @@ impl SigbusGuard {
             to.store(usize::MAX, Ordering::Release);
         }
         mapping.count.store(0, Ordering::Release);
+        mapping.taken.store(0, Ordering::Release);
         mapping.len.store(len, Ordering::Release);
         mapping.start.store(start as usize, Ordering::Release);
         Ok(Self(mapping))
@@ -101,9 +105,30 @@ impl SigbusGuard {
         if count > MAX_LOST_PAGES {
             return Some(within.start);
         }
-        let pages = self.0.pages[..count].iter();
-        let pages = pages.map(|(from, to)| (from.load(Ordering::Acquire) as u64, to.load(Ordering::Acquire) as u64));
-        pages.filter(|(from, to)| *from < within.end && within.start < *to).map(|(from, _)| from).min()
+        let overlaps = |page: &Range<u64>| page.start < within.end && within.start < page.end;
+        self.pages(0..count).filter(overlaps).map(|page| page.start).min()
+    }
+
+    /// Whether a write has met lost pages, and none of them has earlier bytes, which would be lost unnoticed if the
+    /// pages were replaced.
+    pub(super) fn has_lost_only_after(&self, written: &Range<u64>) -> bool {
+        let is_known = self.0.count.load(Ordering::Acquire) <= MAX_LOST_PAGES;
+        is_known && self.lost(written.clone()).is_some_and(|first| first >= written.start)
+    }
+
+    /// The byte ranges of the pages that were lost since the last call.
+    #[inline]
+    pub(super) fn take_lost(&self) -> Vec<Range<u64>> {
+        let count = self.0.count.load(Ordering::Acquire).min(MAX_LOST_PAGES);
+        if count == 0 {
+            return Vec::new();
+        }
+        self.pages(self.0.taken.swap(count, Ordering::AcqRel).min(count)..count).collect()
+    }
+
+    fn pages(&self, ordinals: Range<usize>) -> impl Iterator<Item = Range<u64>> {
+        let pages = self.0.pages[ordinals].iter();
+        pages.map(|(from, to)| from.load(Ordering::Acquire) as u64..to.load(Ordering::Acquire) as u64)
     }
 }
 
@@ -219,7 +244,8 @@ mod tests {
             assert_eq!((guard.lost(0..3 * 4096), guard.lost(0..4 * 4096)), (None, Some(3 * 4096)));
             assert_eq!(read(2 * 4096), 0);
             assert_eq!(guard.lost(0..4 * 4096), Some(2 * 4096));
-            assert!(!other.any_lost());
+            assert_eq!(guard.take_lost(), [3 * 4096..4 * 4096, 2 * 4096..3 * 4096]);
+            assert!(guard.take_lost().is_empty() && !other.any_lost());
         }
     }
 }

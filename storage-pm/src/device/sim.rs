@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
@@ -64,6 +65,12 @@ struct State {
     break_at_fence: Option<u64>,
     break_at_write: Option<u64>,
     write_count: u64,
+    /// The pages that can be neither read nor written.
+    bad_pages: BTreeSet<usize>,
+    /// Whether they cannot be cleared, as on devdax.
+    keeps_bad_pages: bool,
+    /// The reads that have met one, until the store takes them.
+    failed_reads: Vec<Range<u64>>,
     wake: Option<Wake>,
     step: Option<Wake>,
 }
@@ -82,6 +89,10 @@ impl std::fmt::Debug for SimMedia {
 impl State {
     fn check(&self) -> io::Result<()> {
         if self.broken { Err(io::Error::other("the simulated medium failed")) } else { Ok(()) }
+    }
+
+    fn check_pages(&self, at: u64, len: usize) -> io::Result<()> {
+        if self.bad_pages.range(pages(at, len)).next().is_some() { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {
@@ -103,6 +114,7 @@ impl State {
         let bytes = parts.concat();
         let end = at.checked_add(bytes.len() as u64).filter(|end| *end <= self.visible.len() as u64);
         let Some(end) = end else { return Err(out_of_bounds(at, bytes.len(), self.visible.len())) };
+        self.check_pages(at, bytes.len())?;
         self.visible[at as usize..end as usize].copy_from_slice(&bytes);
         self.writes.push((None, at, bytes));
         Ok(())
@@ -155,7 +167,7 @@ impl State {
 }
 
 /// The pages that a write touches.
-fn pages(at: u64, len: usize) -> std::ops::Range<usize> {
+fn pages(at: u64, len: usize) -> Range<usize> {
     at as usize / PAGE..(at as usize + len).div_ceil(PAGE)
 }
 
@@ -315,6 +327,24 @@ impl SimMedia {
         self.state().visible.clone()
     }
 
+    /// Makes the page at `at` a bad block, which fails every read and write until it is cleared.
+    ///
+    /// # Panics
+    /// Beyond the end of the medium.
+    pub fn poison(&self, at: u64, can_be_cleared: bool) {
+        let page = at as usize / PAGE;
+        self.damage((page * PAGE) as u64, &[0; PAGE]);
+        let mut state = self.state();
+        state.bad_pages.insert(page);
+        state.keeps_bad_pages = !can_be_cleared;
+    }
+
+    /// The number of bad blocks.
+    #[must_use]
+    pub fn bad_blocks(&self) -> usize {
+        self.state().bad_pages.len()
+    }
+
     /// Overwrites bytes, as media damage would.
     ///
     /// # Panics
@@ -382,6 +412,11 @@ impl Device for SimDevice {
         let fence = self.fence()?;
         self.wait(fence)?;
         let mut state = self.0.state();
+        if state.keeps_bad_pages {
+            // A devdax device finds its bad blocks now.
+            let range = |page: &usize| (page * PAGE) as u64..((page + 1) * PAGE) as u64;
+            state.failed_reads = state.bad_pages.iter().map(range).collect();
+        }
         if state.fences != Fences::Lying && !state.keeps_caches {
             let State { visible, durable, .. } = &mut *state;
             visible.clone_from(durable);
@@ -393,12 +428,29 @@ impl Device for SimDevice {
         self.0.state().wake = Some(wake.into());
     }
 
+    fn take_bad_blocks(&mut self) -> Vec<Range<u64>> {
+        std::mem::take(&mut self.0.state().failed_reads)
+    }
+
+    fn clear_bad_blocks(&mut self, range: Range<u64>) -> bool {
+        let len = (range.end - range.start) as usize;
+        let mut state = self.0.state();
+        if !state.keeps_bad_pages {
+            state.bad_pages.retain(|page| !pages(range.start, len).contains(page));
+        }
+        state.check_pages(range.start, len).is_ok()
+    }
+
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        let state = self.0.state();
+        let mut state = self.0.state();
         let bytes = state.visible.get(at as usize..).and_then(|bytes| bytes.get(..into.len()));
         let Some(bytes) = bytes else { return Err(out_of_bounds(at, into.len(), state.visible.len())) };
         into.copy_from_slice(bytes);
-        Ok(())
+        let result = state.check_pages(at, into.len());
+        if result.is_err() {
+            state.failed_reads.push(at..at + into.len() as u64);
+        }
+        result
     }
 
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {

@@ -9,6 +9,7 @@ use tracing::error;
 
 use super::{MAX_SEGMENTS_PER_MOVE, MovingRecord, Source};
 use crate::codec::StagedMeta;
+use crate::device::bad_blocks::read_around;
 use crate::layout::{self, ENTRY_HEADER, Header};
 use crate::ssd::Moved;
 
@@ -33,8 +34,9 @@ impl SourceSegments {
             let mut bytes = SPARE_BUFFERS.lock().pop().unwrap_or_default();
             bytes.reserve_exact((segment_bytes as usize).saturating_sub(bytes.len()));
             bytes.resize(end as usize, 0);
-            match area.read(layout::start_of(slot, segment_bytes), &mut bytes) {
-                Ok(()) => segments.contents.push((source, bytes)),
+            // A bad block matters only if it has a record that is still to move, whose checksum then fails.
+            match read_around(layout::start_of(slot, segment_bytes), &mut bytes, |at, into| area.read(at, into)) {
+                Ok(_) => segments.contents.push((source, bytes)),
                 Err(error) => {
                     error!(target: LOG_TARGET, %error, slot, "a segment cannot be read to move its records: they stay");
                     segments.skipped_slots.push(slot);

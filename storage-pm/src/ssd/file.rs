@@ -28,6 +28,7 @@ use super::postings::Postings;
 use super::read::{Budget, Cursor, Selection, merge};
 use super::rows::Row;
 use super::v1::{self, Part, TagParts};
+use crate::device::bad_blocks::read_around;
 use holes::Holes;
 pub(crate) use holes::{Trims, is_trimmed};
 pub use index::FileIndex;
@@ -179,6 +180,17 @@ impl SsdFile {
         // The footer's regions lie within the file, which bounds `len`.
         let mut bytes = vec![0; len as usize];
         let read = self.reading.read_at(offset, &mut bytes);
+        read.map_err(|source| Refusal::Io { file: self.name.clone(), source })?;
+        Ok(bytes)
+    }
+
+    /// Like [`Self::load`], with zeros in place of bad blocks, which checksums then report as damage.
+    pub(super) fn load_around_bad_blocks(&self, offset: u64, len: u64) -> Result<Vec<u8>, Refusal> {
+        if self.meta.archived {
+            return self.load(offset, len);
+        }
+        let mut bytes = vec![0; len as usize];
+        let read = read_around(offset, &mut bytes, |at, into| self.reading.read_at(at, into));
         read.map_err(|source| Refusal::Io { file: self.name.clone(), source })?;
         Ok(bytes)
     }

@@ -37,7 +37,8 @@ impl Scan {
         while self.ahead.is_empty() {
             let rows = self.next_rows(trim)?;
             let Some(((_, first), (_, last))) = rows.first().zip(rows.last()) else { break };
-            let mut bytes = Bytes::from(self.file.load(first.offset, last.end() - first.offset)?);
+            // A rewrite drops a bad block once its records are repaired.
+            let mut bytes = Bytes::from(self.file.load_around_bad_blocks(first.offset, last.end() - first.offset)?);
             self.ahead.extend(rows.iter().map(|&(ordinal, row)| (ordinal, row, bytes.split_to(row.len as usize))));
             // A trim may have punched some since they were chosen.
             self.ahead.retain(|(_, row, _)| !self.file.is_punched(row));

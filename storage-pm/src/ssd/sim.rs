@@ -94,6 +94,8 @@ struct State {
     fail_append: u64,
     fail_sync: u64,
     fail_read: u64,
+    /// The inodes and offsets of the bytes that cannot be read.
+    bad_bytes: Vec<(u64, u64)>,
     read_bytes: u64,
     step: Option<Step>,
 }
@@ -320,6 +322,13 @@ impl SimFolder {
         self.0.lock().step = Some(step.into());
     }
 
+    /// Makes every read of one byte of a file fail, as a bad block would.
+    pub fn poison(&self, name: &str, at: usize) {
+        let mut state = self.0.lock();
+        let byte = state.visible.get(name).map(|id| (*id, at as u64));
+        state.bad_bytes.extend(byte);
+    }
+
     /// Overwrites bytes of a file, as media damage would. Returns whether the range exists.
     pub fn damage(&self, name: &str, at: usize, bytes: &[u8]) -> bool {
         self.edit(name, |content| {
@@ -534,7 +543,8 @@ impl Reading for Handle {
     fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
         let mut state = self.folder.0.lock();
         state.read_bytes += into.len() as u64;
-        if due(&mut state.fail_read) {
+        let is_bad = |(id, bad): &(u64, u64)| *id == self.id && (at..at + into.len() as u64).contains(bad);
+        if state.bad_bytes.iter().any(is_bad) || due(&mut state.fail_read) {
             return Err(injected_error());
         }
         let visible = &state.inodes.get(&self.id).ok_or_else(missing_file)?.visible;

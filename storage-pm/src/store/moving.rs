@@ -102,7 +102,9 @@ impl<D: Device> ReplicaStore<D> {
         let is_maintenance_due = offload.is_maintenance_due(now);
         let yields = is_maintenance_due && offload.has_just_moved();
         let may_move = offload.may_move(now);
-        let wants_move = may_move && (self.is_above_high_mark() || self.is_short_of_space());
+        // Records in other segments may pin one that has a bad block, so all of them move.
+        let wants_move =
+            may_move && (self.is_above_high_mark() || self.is_short_of_space() || self.log.has_bad_segment());
         if wants_move
             && !yields
             && let Some(job) = self.start_move()?

@@ -44,7 +44,7 @@ impl<D: Device> ReplicaStore<D> {
         let limit = self.log.max_segments();
         let checkpoints = MAX_EXTRA_CHECKPOINTS * checkpoint_bytes.max(self.policy.checkpoint_bytes());
         let extra = MAX_EXTRA_SEGMENTS + checkpoints / self.log.segment_bytes() as usize;
-        (limit..limit + extra).contains(&self.log.segments.len())
+        (limit..limit + extra).contains(&(self.log.segments.len() - self.log.segments.retired()))
     }
 
     /// Adds a segment for a log entry or for the records that it numbers, even to an area that is full of records: no

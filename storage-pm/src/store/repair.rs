@@ -59,6 +59,7 @@ impl<D: Device> ReplicaStore<D> {
             debug_assert!(false, "{color}/{number} is not a record's number");
             return Ok(false);
         };
+        self.leave_bad_head()?;
         let old_head = self.log.head();
         let bytes = padded(ENTRY_HEADER + codec::staged_len(&append)) as u64;
         let written = self.put_append(Kind::Repaired, &append);
@@ -80,6 +81,13 @@ impl<D: Device> ReplicaStore<D> {
         }
         self.update_checkpoint_need();
         Ok(true)
+    }
+
+    /// Continues the log in another segment if its head has a bad block.
+    #[inline]
+    pub(super) fn leave_bad_head(&mut self) -> Result<(), StoreError> {
+        self.policy.since.segments += u64::from(self.log.avoid_bad_blocks()?);
+        Ok(())
     }
 
     /// Whether the record is readable. This may block on the disk, which is acceptable because it is only called after

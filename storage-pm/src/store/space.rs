@@ -55,8 +55,14 @@ impl<D: Device> ReplicaStore<D> {
         }
         // If the commit lsn is known, do not ask for a checkpoint that would free nothing.
         let upto = if self.knows_commits { self.committed } else { Lsn(u64::MAX) };
-        self.policy.is_wanted = need == Need::ToFreeSpace && self.would_free(upto);
+        self.policy.is_wanted = need == Need::ToFreeSpace && self.would_free(upto) || self.would_free_bad_segment(upto);
         self.policy.is_wanted_later = !self.policy.is_wanted && space.is_short() && self.would_free(Lsn(u64::MAX));
+    }
+
+    fn would_free_bad_segment(&self, upto: Lsn) -> bool {
+        let has_records = |color, span: Span| self.index.any(color, span.low, span.high);
+        self.log.has_bad_segment()
+            && self.log.segments.removable(self.log.head(), upto, has_records).any(|slot| self.log.is_bad(slot))
     }
 
     /// Whether a checkpoint or a move will free space, once the entries written so far are committed.

@@ -11,6 +11,7 @@ mod small;
 #[path = "../ssd_common/mod.rs"]
 mod ssd_common;
 
+mod bad_blocks;
 mod catch_up;
 mod devices;
 mod extended_records;

@@ -208,7 +208,7 @@ impl Scrubber {
                 }
             }
             Ok(_) => return,
-            Err(_) => return found.suspects.extend(runs_in(runs, row.keys())),
+            Err(_) => found.suspects.extend(runs_in(runs, row.keys())),
         }
         // The move of the repaired copies asked for a rewrite too, but a restart forgets that.
         let is_repaired = |(color, numbers): &(Color, Range<SeqNum>)| {

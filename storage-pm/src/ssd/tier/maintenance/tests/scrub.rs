@@ -123,6 +123,21 @@ fn a_block_that_was_repaired_before_a_restart_is_dropped() {
 }
 
 #[test]
+fn a_file_with_an_unreadable_block_is_replaced_after_the_repair() {
+    let mut log = Harness::new(1, SEGMENT);
+    let records = (0..60).map(|nth| (key(1, nth), log.noise(320, Vec::new()))).collect();
+    log.add(records);
+    let block = locate(&log.folder, Color(1), key(1, 30).1).remove(0);
+    log.folder.poison(&block.file, block.body.start);
+    assert!(!pass(&mut log).is_empty());
+    log.add(log.records.clone());
+    log.reopen();
+    pass(&mut log);
+    assert!(!log.folder.list().unwrap().contains(&block.file));
+    log.check(&[]).unwrap();
+}
+
+#[test]
 fn a_damaged_tag_file_is_built_again() {
     let mut log = with_files(8, true);
     log.settle();
