@@ -7,6 +7,7 @@
 //! - A replica's record is deleted only while the replica is outside its shard's view. Every member has every
 //!   acknowledged record, so no observation, however wrong, makes it remove the last good copy.
 //! - A replacement joins the view before the replica that it replaces is asked to leave.
+//! - A slow node gets no new replica while another node can, and no other node's departure waits for it then.
 //! - Once faults stop, the cluster becomes balanced, and the planner then returns no actions.
 //!
 //! ```text

@@ -71,9 +71,9 @@ fn guarantee_of_region(sysfs: &Path) -> Option<&'static str> {
 
 /// The guarantee of a file that is mapped with `MAP_SYNC`. That flag is all that is known of a stacked block device.
 pub(super) fn guarantee_of_file(file: &File) -> &'static str {
-    let sysfs = file.metadata().and_then(|found| {
-        fs::canonicalize(format!("/sys/dev/block/{}:{}", major(found.dev()), minor(found.dev())))
-    });
+    let sysfs = file
+        .metadata()
+        .and_then(|found| fs::canonicalize(format!("/sys/dev/block/{}:{}", major(found.dev()), minor(found.dev()))));
     sysfs.ok().and_then(|sysfs| guarantee_of_region(&sysfs)).unwrap_or(OUTLIVES)
 }
 

@@ -541,7 +541,9 @@ fn write_out(file: &File, batch: &Batch) -> io::Result<()> {
         let write = || file.write_all_at(&batch.bytes[run.start..run.start + run.len], run.at);
         match write() {
             // The kernel has to read a block of which only a part is written.
-            Err(error) if is_bad_block(&error) && bad_blocks::clear(file, run.at..run.end(), |_| false)? > 0 => write()?,
+            Err(error) if is_bad_block(&error) && bad_blocks::clear(file, run.at..run.end(), |_| false)? > 0 => {
+                write()?
+            }
             result => result?,
         }
     }

@@ -28,6 +28,27 @@ pub(super) fn free_nodes(survey: &Survey, shard: &ShardInfo) -> Vec<NodeIndex> {
     nodes
 }
 
+/// Those of the [`free_nodes`] that are not slow.
+pub(super) fn fast_free_nodes(survey: &Survey, shard: &ShardInfo) -> Vec<NodeIndex> {
+    let mut nodes = free_nodes(survey, shard);
+    nodes.retain(|node| !survey.nodes[*node].is_slow);
+    nodes
+}
+
+/// The nodes on which a shard may get a replica that it needs; empty if it needs none.
+///
+/// A slow node gets one only if no other can. It keeps its own replicas, except one for which the departure of another
+/// node would wait: that is replaced too.
+fn repair_targets(survey: &Survey, shard: &ShardInfo) -> Vec<NodeIndex> {
+    let has_departing = shard.replicas.iter().any(|replica| !survey.nodes[replica.node].stays());
+    let waits_for_slow_node = has_departing && shard.missing_without_lagging() > 0;
+    if !shard.can_copy() || !(shard.is_short() || waits_for_slow_node) {
+        return Vec::new();
+    }
+    let fast = fast_free_nodes(survey, shard);
+    if fast.is_empty() && shard.is_short() { free_nodes(survey, shard) } else { fast }
+}
+
 fn add(survey: &Survey, shard: &ShardInfo, node: NodeIndex, replaces: Option<ReplicaId>, load: &mut Load) -> Action {
     load.add(node);
     load.copies[node] += 1;
@@ -37,12 +58,11 @@ fn add(survey: &Survey, shard: &ShardInfo, node: NodeIndex, replaces: Option<Rep
 
 /// Adds a replica to each shard that keeps too few.
 pub(super) fn repair(survey: &Survey, pacing: &Pacing, load: &mut Load, actions: &mut Vec<Action>) {
-    let mut shards: Vec<&ShardInfo> = survey.shards.iter().filter(|shard| shard.can_copy()).collect();
-    shards.retain(|shard| shard.is_short());
+    let mut shards: Vec<&ShardInfo> = survey.shards.iter().collect();
     shards.sort_by_key(|shard| shard.replicas.iter().filter(|replica| replica.is_good()).count());
     for shard in shards {
         let kept = shard.kept_nodes();
-        let mut targets = free_nodes(survey, shard);
+        let mut targets = repair_targets(survey, shard);
         targets.retain(|node| pacing.may_fill(shard.id(), &survey.nodes[*node]));
         let has_lost = |node: NodeIndex| shard.replicas.iter().any(|replica| replica.node == node);
         // A node that lost its replica gets the new one, which restores the layout.
@@ -89,7 +109,10 @@ pub(super) fn retire(survey: &Survey, pacing: &mut Pacing, load: &mut Load, acti
                 }
             } else if replica.is_leader && replica.is_running {
                 let mut heirs: Vec<&ReplicaInfo> = shard.kept().filter(|it| it.is_good() && !is_retired(it)).collect();
-                heirs.sort_by_key(|heir| (!survey.nodes[heir.node].is_stable(), leaders_on(survey, heir.node)));
+                heirs.sort_by_key(|heir| {
+                    let node = &survey.nodes[heir.node];
+                    (node.is_slow, !node.is_stable(), leaders_on(survey, heir.node))
+                });
                 let position = shard.record.leaf;
                 if let Some(heir) = heirs.first().filter(|it| pacing.try_hand_over(position, &survey.nodes[it.node])) {
                     actions.push(Action::MoveLeader { position, to: heir.address.clone() });
@@ -119,7 +142,8 @@ fn surplus(survey: &Survey, shard: &ShardInfo, load: &mut Load) -> Option<Replic
     let dispensable = shard.kept().filter(|replica| count_copies(others(replica)) >= shard.wanted);
     let worst = dispensable.max_by_key(|replica| {
         let nodes: Vec<NodeIndex> = others(replica).map(|other| other.node).collect();
-        (!replica.is_good(), load.of_kept(survey, replica.node, &nodes, shard.home.as_ref()), !replica.is_leader)
+        let cost = load.of_kept(survey, replica.node, &nodes, shard.home.as_ref());
+        (!replica.is_good(), survey.nodes[replica.node].is_slow, cost, !replica.is_leader)
     })?;
     load.remove(worst.node);
     Some(worst.id)
@@ -135,14 +159,15 @@ struct Move<'a> {
 /// Starts the moves that best spread replicas over zones and nodes. Each lowers the total cost, so they come to an end.
 pub(super) fn balance(survey: &Survey, pacing: &Pacing, load: &mut Load, actions: &mut Vec<Action>) {
     // Repairs change the counts, so they come first.
-    let is_repairable =
-        |shard: &ShardInfo| shard.can_copy() && shard.is_short() && !free_nodes(survey, shard).is_empty();
+    let is_repairable = |shard: &ShardInfo| !repair_targets(survey, shard).is_empty();
     if !survey.is_calm() || survey.shards.iter().any(is_repairable) {
         return;
     }
     let mut settled: Vec<&ShardInfo> = survey.shards.iter().filter(|it| it.is_settled()).collect();
     loop {
-        let copies: usize = survey.nodes_where(|node| node.is_usable()).iter().map(|node| load.copies[*node]).sum();
+        // The dropped replicas of a slow node may never catch up.
+        let copying = survey.nodes_where(|node| node.is_usable() && !node.is_slow);
+        let copies: usize = copying.iter().map(|node| load.copies[*node]).sum();
         if copies >= MAX_COPIES {
             return;
         }
@@ -158,7 +183,7 @@ fn best_move<'a>(survey: &Survey, pacing: &Pacing, load: &Load, shards: &[&'a Sh
     let mut moves = Vec::new();
     for &shard in shards {
         let home = shard.home.as_ref();
-        let mut targets = free_nodes(survey, shard);
+        let mut targets = fast_free_nodes(survey, shard);
         targets.retain(|node| pacing.may_fill(shard.id(), &survey.nodes[*node]));
         for from in &shard.replicas {
             let mut others = shard.kept_nodes();

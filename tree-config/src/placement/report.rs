@@ -10,7 +10,7 @@ use flexlog_protocol::{ShardId, Time, zone};
 use super::action::has_duties;
 use super::leaders::is_balancing_postponed;
 use super::liveness::Liveness;
-use super::replicas::free_nodes;
+use super::replicas::{fast_free_nodes, free_nodes};
 use super::survey::{NodeIndex, ShardInfo, Survey, count_copies};
 use super::voters::FEW_VOTERS;
 use super::{Action, Observations, Planner};
@@ -170,7 +170,8 @@ pub fn waiting(tree: &Tree, cluster: &ClusterRecord, seen: &Observations) -> Vec
         } else if has_nested_zones && node.state.is_some_and(|state| !state.knows_nested_zones()) {
             note(true, format!("node {name} runs a release that does not know nested zones: upgrade or remove it"));
         } else if !copying.is_empty() {
-            let activity = if node.state.is_some_and(|it| it.hindrance.is_some()) { "behind in" } else { "copying" };
+            let is_behind = node.is_slow || node.state.is_some_and(|it| it.hindrance.is_some());
+            let activity = if is_behind { "behind in" } else { "copying" };
             note(false, format!("node {name} is {activity} {}", name_shards(&copying)));
         }
     }
@@ -207,6 +208,25 @@ fn shards_where(survey: &Survey, condition: impl Fn(&ShardInfo) -> bool) -> Vec<
     survey.shards.iter().filter(|shard| condition(shard)).map(ShardInfo::id).collect()
 }
 
+/// Names the slow nodes without which the shards of `node` cannot do without it, with the remedy.
+fn slow_nodes_needed_by(survey: &Survey, node: NodeIndex) -> Option<String> {
+    let mut slow = BTreeSet::new();
+    for shard in survey.shards.iter().filter(|shard| shard.replicas.iter().any(|replica| replica.node == node)) {
+        let others = || shard.kept().filter(|replica| replica.node != node);
+        let in_reach = count_copies(others().filter(|it| !it.is_lagging)) + fast_free_nodes(survey, shard).len();
+        if in_reach < shard.wanted {
+            slow.extend(others().filter(|replica| replica.is_lagging).map(|replica| replica.node));
+            slow.extend(free_nodes(survey, shard).into_iter().filter(|free| survey.nodes[*free].is_slow));
+        }
+    }
+    let names = survey.names(&Vec::from_iter(slow));
+    let (verb, whose) = if names.len() == 1 { ("is", "its") } else { ("are", "their") };
+    (!names.is_empty()).then(|| {
+        let names = names.join(", ");
+        format!("its shards also need {names}, which {verb} slow. Check {whose} disk, load and network, or add a node")
+    })
+}
+
 /// Whether an unreachable node's replicas have nowhere to go, and what will happen to them.
 fn outlook_if_absent(survey: &Survey, node: NodeIndex) -> (bool, String) {
     let stranded = shards_where(survey, |shard| {
@@ -216,6 +236,9 @@ fn outlook_if_absent(survey: &Survey, node: NodeIndex) -> (bool, String) {
             && free_nodes(survey, shard).is_empty()
     });
     if stranded.is_empty() {
+        if let Some(need) = slow_nodes_needed_by(survey, node) {
+            return (false, format!("to replace it, {need}"));
+        }
         let seconds = survey.settings.replace_after_secs;
         return (false, format!("other nodes take over its work once it has been unreachable for {seconds}s"));
     }
@@ -252,7 +275,10 @@ fn why_still_there(survey: &Survey, node: NodeIndex) -> (bool, String) {
         let absent = survey.names(&absent).join(", ");
         return (true, format!("its shards also need {absent}. Start or remove the unavailable nodes"));
     }
-    if !shards.is_empty() {
+    if let Some(need) = slow_nodes_needed_by(survey, node) {
+        // Slowness often passes, and a slow node may still catch up.
+        (false, need)
+    } else if !shards.is_empty() {
         (false, format!("other nodes are taking over its part of {}", name_shards(&shards)))
     } else if is_voter {
         (false, "another node is taking over its metadata vote".to_owned())

@@ -46,12 +46,14 @@ pub(super) fn grow(survey: &Survey, load: &mut Load, actions: &mut Vec<Action>) 
         let home = survey.nodes[leader].record.zone.as_ref().filter(|zone| position_of(zone).is_some());
         new_shards.push(NewShard { home, nodes: vec![leader] });
     }
+    let fast = survey.nodes_where(|node| node.is_usable() && !node.is_slow);
+    let hosts = if fast.len() >= survey.wanted_replicas { &fast } else { &usable };
     for shard in &mut new_shards {
-        fill(survey, &usable, load, shard);
+        fill(survey, hosts, load, shard);
     }
     // Moving a replica is free before it exists. The first replica is to lead, so it moves last.
     loop {
-        let mut improve_any = |index| new_shards.iter_mut().any(|shard| improve(survey, &usable, load, shard, index));
+        let mut improve_any = |index| new_shards.iter_mut().any(|shard| improve(survey, hosts, load, shard, index));
         if !(0..survey.wanted_replicas).rev().any(&mut improve_any) {
             break;
         }
@@ -83,7 +85,7 @@ fn choose_leaders(survey: &Survey, usable: &[NodeIndex]) -> Vec<NodeIndex> {
         let candidates = if unserved.is_empty() { usable } else { &unserved };
         let rank = |node: &&NodeIndex| {
             let cost = marginal_cost(&survey.nodes[**node], leaders[**node] + 1);
-            (cost, survey.crowding(**node, &chosen))
+            (survey.nodes[**node].is_slow, cost, survey.crowding(**node, &chosen))
         };
         let Some(&leader) = candidates.iter().min_by_key(rank) else { break };
         leaders[leader] += 1;

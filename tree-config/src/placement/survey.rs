@@ -101,6 +101,8 @@ pub(super) struct ReplicaInfo {
     pub(super) is_leader: bool,
     /// Whether it is to stay: it is not lost, its node stays, and no other replica is taking its place.
     pub(super) is_kept: bool,
+    /// Whether it is outside the view and on a slow node, so that it may never join.
+    pub(super) is_lagging: bool,
 }
 
 impl ReplicaInfo {
@@ -146,6 +148,11 @@ impl ShardInfo<'_> {
     /// Whether it needs another replica.
     pub(super) fn is_short(&self) -> bool {
         count_copies(self.kept()) < self.wanted
+    }
+
+    /// How many replicas it lacks if those that lag never join.
+    pub(super) fn missing_without_lagging(&self) -> usize {
+        self.wanted.saturating_sub(count_copies(self.kept().filter(|replica| !replica.is_lagging)))
     }
 
     /// Whether the replicas that stay are enough by themselves.
@@ -200,25 +207,28 @@ impl<'a> Survey<'a> {
             let name = Topology::replica_name(id);
             let address = node.record.server_address(&name);
             let is_lost = node.state.is_some_and(|state| state.lost.contains(&id));
+            let is_member = record.view.members.contains(&id);
             replicas.push(ReplicaInfo {
                 id,
                 node: index,
                 place: if self.is_single_node() { replicas.len() } else { index },
-                is_member: record.view.members.contains(&id),
+                is_member,
                 is_running: !is_lost && node.runs(&name),
                 is_lost,
                 is_leader: holder == Some(&address),
                 is_kept: !is_lost && node.stays(),
+                is_lagging: node.is_slow && !is_member,
                 address,
             });
         }
         // A converted folder of `flexlog up` keeps its copies, which repair each other, until a second node joins.
         let own_copies = replicas.len().min(self.settings.replicas as usize);
         let wanted = if self.is_single_node() { own_copies } else { self.wanted_replicas };
-        // A move is void if its new replica does not stay, or if the old one is needed in place of a third.
+        // A move is void if its new replica does not stay, or if the old one is needed in place of one that is gone or
+        // lags.
         for new in (0..replicas.len()).rev() {
             let old = self.tree.replica(replicas[new].id)?.replaces().filter(|_| replicas[new].is_kept);
-            let others = replicas.iter().filter(|replica| replica.is_kept && Some(replica.id) != old);
+            let others = replicas.iter().filter(|it| it.is_kept && !it.is_lagging && Some(it.id) != old);
             if count_copies(others) >= wanted
                 && let Some(old) = replicas.iter_mut().find(|replica| Some(replica.id) == old)
             {

@@ -122,6 +122,6 @@ fn spread(
 }
 
 /// Lower is better.
-fn preference(survey: &Survey, node: NodeIndex, present: &[NodeIndex]) -> (bool, bool) {
-    (!present.contains(&node), !survey.nodes[node].is_stable())
+fn preference(survey: &Survey, node: NodeIndex, present: &[NodeIndex]) -> (bool, bool, bool) {
+    (!present.contains(&node), !survey.nodes[node].is_stable(), survey.nodes[node].is_slow)
 }

@@ -94,11 +94,24 @@ pub(super) fn keeps_fault_tolerance(world: &World, action: &Action) -> Outcome {
             let is_up = |name: &String| world.machines.iter().any(|it| it.is_up && it.node.name == *name);
             ensure!(to.iter().all(is_up), "a new voter is down");
         }
+        Action::AddReplica { node, replaces: Some(_), .. } if world.bug.is_none() => {
+            let is_slow = world.machines.iter().any(|it| it.is_slow && it.node.name == *node);
+            ensure!(!is_slow, "a replica moves to a slow node");
+        }
         Action::DiscardShard(shard) => {
             let leaf = world.tree().position(world.tree().shard(*shard).unwrap().leaf).unwrap();
             ensure!(leaf.stage() == Stage::Joining, "the shard may have records");
         }
         _ => {}
+    }
+    Ok(())
+}
+
+/// Holds in the end even while a node is slow, provided that enough others run.
+pub(super) fn has_no_departing_node(world: &World) -> Outcome {
+    ensure!(nodes::nodes(world.tree()).iter().all(|node| !node.is_leaving), "a node is still leaving");
+    for record in &world.tree().replicas {
+        ensure!(world.host(record.replica).is_some(), "replica {} is still not replaced", record.replica);
     }
     Ok(())
 }

@@ -44,6 +44,8 @@ pub(super) enum Bug {
     ForgetsTimers,
     /// Leaders are never moved.
     SkipsHandovers,
+    /// No node reports another as slow.
+    HidesSlowness,
 }
 
 #[derive(Debug)]
@@ -54,6 +56,8 @@ pub(super) struct Machine {
     pub(super) is_cut_off: bool,
     /// Whether no store can be created on its volume.
     pub(super) has_bad_disk: bool,
+    /// Whether its replicas are members only of views that cannot do without them.
+    pub(super) is_slow: bool,
     pub(super) volume: BTreeSet<ReplicaId>,
     pub(super) state: NodeState,
 }
@@ -140,7 +144,15 @@ impl World {
     pub(super) fn join(&mut self, node: Node) {
         let state = NodeState::new(node.clone(), Uuid::nil());
         let volume = BTreeSet::new();
-        self.machines.push(Machine { node, is_up: false, is_cut_off: false, has_bad_disk: false, volume, state });
+        self.machines.push(Machine {
+            node,
+            is_up: false,
+            is_cut_off: false,
+            has_bad_disk: false,
+            is_slow: false,
+            volume,
+            state,
+        });
         let index = self.machines.len() - 1;
         self.register(index);
         self.start(index);
@@ -312,14 +324,22 @@ impl World {
         }
         registered.retain(|replica| !self.drained.contains(replica));
 
-        let mut next = if self.has_appends { running.clone() } else { members.clone() };
+        let is_fast = |replica: &ReplicaId| self.host(*replica).is_some_and(|host| !self.machines[host].is_slow);
+        let fast: Vec<ReplicaId> = running.iter().copied().filter(is_fast).collect();
+        let mut next = match self.has_appends {
+            true if fast.len() >= record.min_view as usize => fast,
+            true => running.clone(),
+            false => members.clone(),
+        };
         if registered.iter().all(|replica| members.contains(replica)) {
             next.retain(|member| registered.contains(member));
         }
         if next.len() < record.min_view as usize || !next.iter().any(|member| running.contains(member)) {
             next.clone_from(members);
         }
-        let learner = registered.iter().find(|replica| !members.contains(replica) && self.host(**replica).is_some());
+        let is_stalled = running.len() < record.min_view as usize;
+        let may_join = |replica: &ReplicaId| is_fast(replica) || is_stalled && self.host(*replica).is_some();
+        let learner = registered.iter().find(|replica| !members.contains(replica) && may_join(replica));
         if let Some(&learner) = learner.filter(|_| next == *members) {
             let copied = self.copied.entry(learner).or_default();
             *copied += 1;
@@ -339,7 +359,13 @@ impl World {
 
     pub(super) fn observe(&self) -> Observations {
         let reachable = self.machines.iter().filter(|machine| machine.is_up && !machine.is_cut_off);
-        Observations::new(reachable.map(|machine| machine.state.clone()), self.voting.clone())
+        let slow = self.machines.iter().filter(|machine| machine.is_slow && self.bug != Some(Bug::HidesSlowness));
+        let report = |machine: &Machine| {
+            let mut state = machine.state.clone();
+            state.vitals.slow_nodes.extend(slow.clone().map(|slow| slow.node.name.clone()));
+            state
+        };
+        Observations::new(reachable.map(report), self.voting.clone())
     }
 
     fn plan(&mut self) -> Vec<Action> {

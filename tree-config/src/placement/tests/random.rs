@@ -14,6 +14,8 @@ use crate::placement::{Action, Planner};
 
 const MAX_MACHINES: usize = 9;
 const FAULTY_STEPS: usize = 50;
+/// Longer than the planner's longest backoff.
+const SLOW_STEPS: usize = 400;
 /// The zones that the nodes of a run are drawn from.
 const ZONES: [&str; 11] = [
     "-",
@@ -150,6 +152,47 @@ fn run_with_faults(seed: u64, bug: Option<Bug>) -> Outcome {
 fn a_cluster_heals_after_random_faults() {
     let failed = |seed| run_with_faults(seed, None).err().map(|why| format!("seed {seed}: {why}"));
     assert_eq!(seeds().filter_map(failed).collect::<Vec<_>>(), Vec::<String>::new());
+}
+
+/// Nodes turn slow among the other faults, and stay so while the cluster removes and replaces others.
+fn run_with_slow_nodes(seed: u64, bug: Option<Bug>) -> Outcome {
+    let mut run = Run::new(seed);
+    run.world.bug = bug;
+    for _ in 0..FAULTY_STEPS {
+        if run.rng.random_bool(0.3) {
+            run.inject_fault();
+        }
+        if run.rng.random_bool(0.1) {
+            let machine = run.rng.random_range(0..run.world.machines.len());
+            run.world.machines[machine].is_slow ^= true;
+        }
+        run.world.step()?;
+    }
+    run.recover();
+    let needed = nodes::settings(run.world.tree()).replicas.max(3) as usize;
+    while run.world.machines.iter().filter(|it| it.is_up && !it.is_slow && !it.node.is_leaving).count() < needed {
+        run.add_node();
+    }
+    for _ in 0..SLOW_STEPS {
+        if checks::has_no_departing_node(&run.world).is_ok() {
+            break;
+        }
+        run.world.step()?;
+    }
+    checks::has_no_departing_node(&run.world)?;
+    for machine in &mut run.world.machines {
+        machine.is_slow = false;
+    }
+    run.world.run_until_silent()?;
+    checks::is_healed(&run.world)
+}
+
+#[test]
+fn slow_nodes_block_no_removal_or_replacement() {
+    let failed = |seed| run_with_slow_nodes(seed, None).err().map(|why| format!("seed {seed}: {why}"));
+    assert_eq!(seeds().take(24).filter_map(failed).collect::<Vec<_>>(), Vec::<String>::new());
+    let is_blocked = |why: String| why.contains("is still");
+    assert!(seeds().any(|seed| run_with_slow_nodes(seed, Some(Bug::HidesSlowness)).is_err_and(is_blocked)));
 }
 
 #[test]

@@ -56,6 +56,23 @@ fn a_removal_reports_its_progress_and_what_blocks_it() {
 }
 
 #[test]
+fn a_wait_that_needs_a_slow_node_names_it() {
+    let need = "its shards also need n1, which is slow. Check its disk, load and network, or add a node";
+    let mut world = stable("----", None);
+    world.machines[1].is_slow = true;
+    world.run(2);
+    world.stop(0);
+    assert_eq!(waits(&world)[0], format!("node n0 is unavailable: to replace it, {need}"));
+    world.start(0);
+    world.set_leaving(0, true);
+    world.run(20);
+    assert_eq!(waits(&world)[0], format!("node n0 is leaving: {need}"));
+    world.add_node('-');
+    world.run(50);
+    assert!(!world.is_registered(0));
+}
+
+#[test]
 fn fewer_replicas_are_suggested_where_that_unblocks_a_removal() {
     let mut world = World::new("--", settings(3, None));
     world.set_leaving(1, true);

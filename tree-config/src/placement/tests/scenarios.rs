@@ -433,6 +433,33 @@ fn a_slow_node_leads_nothing_until_it_is_fast_and_keeps_its_replicas() {
     }
 }
 
+#[test]
+fn a_node_is_removed_or_replaced_without_a_slow_one() {
+    for is_dead in [false, true] {
+        let mut world = stable("-----", None);
+        world.machines[2].is_slow = true;
+        assert_eq!(added_on(&world.run(2 * REPLACE_STEPS)), [""; 0], "slowness alone moves no replica");
+        if is_dead {
+            world.stop(4);
+        } else {
+            world.set_leaving(4, true);
+        }
+        assert!(!added_on(&world.run(5 * REPLACE_STEPS)).contains(&"n2"));
+        assert_eq!(super::checks::has_no_departing_node(&world), Ok(()));
+        world.machines[2].is_slow = false;
+        world.settle();
+    }
+}
+
+#[test]
+fn new_shards_avoid_a_slow_node() {
+    let mut world = stable("----", Some(1));
+    world.machines[3].is_slow = true;
+    world.set_settings(settings(3, Some(4)));
+    world.run(REPLACE_STEPS);
+    assert_eq!((world.tree().shards.len(), world.machines[3].volume.len()), (4, 0));
+}
+
 /// Drops a machine's replica from the shard that `leader` leads. Returns that shard's leaf.
 fn drop_replica(world: &mut World, machine: usize, leader: usize) -> Position {
     let at = world.tree().shards.iter().position(|shard| world.holder(shard.leaf) == Some(leader)).unwrap();
