@@ -1,6 +1,7 @@
 //! [`Client::append_atomic`]: one append to several colors.
 
 use std::ops::Range;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -122,6 +123,9 @@ impl Part {
 
 type Outcome = Result<Vec<Range<SeqNum>>, AtomicAppendError>;
 
+/// Gets the first number of each part before the decision, and returns whether the append may commit.
+type CommitCheck = Box<dyn Fn(&[SeqNum]) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
+
 impl Client {
     /// Appends records to several colors, all or nothing: a part is visible only if all parts commit. Each color must
     /// be on one shard, and each part has the limits of [`Log::append_batch`]. Returns the half-open range of numbers
@@ -148,6 +152,17 @@ impl Client {
         &self,
         parts: impl IntoIterator<Item = (&'a Log, Vec<Record>)>,
     ) -> Result<Vec<Range<SeqNum>>, AtomicAppendError> {
+        self.append_atomic_if(parts, None).await
+    }
+
+    /// Like [`Client::append_atomic`], but fails with `Aborted` unless the check passes. A check may read what precedes
+    /// the parts, and runs again if the append is repeated.
+    #[doc(hidden)]
+    pub async fn append_atomic_if<'a>(
+        &self,
+        parts: impl IntoIterator<Item = (&'a Log, Vec<Record>)>,
+        check: Option<CommitCheck>,
+    ) -> Result<Vec<Range<SeqNum>>, AtomicAppendError> {
         let mut list = Vec::new();
         for (log, records) in parts {
             let color = log.name().to_owned();
@@ -162,12 +177,12 @@ impl Client {
         }
         let (reply, outcome) = oneshot::channel();
         // Runs in the background, so that it completes even if the caller stops waiting.
-        self.handle.spawn_background(|handle| run(handle, list, reply)).await;
+        self.handle.spawn_background(|handle| run(handle, list, check, reply)).await;
         outcome.await.unwrap_or_else(|_| Err(AtomicAppendError::Stopped { address: self.address() }))
     }
 }
 
-async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcome>) {
+async fn run(handle: Handle, mut parts: Vec<Part>, check: Option<CommitCheck>, reply: oneshot::Sender<Outcome>) {
     let deadline = handle.append_deadline();
     let started = Instant::now();
     let mut reply = Some(reply);
@@ -195,7 +210,13 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
             // A reader gave up while a part waited for a rate limit. The second attempt does not wait again.
             decision = second_attempt(before);
         }
-        let Some(outcomes) = append(&handle, &parts, decision, deadline).await else { return };
+        let Some(mut outcomes) = append(&handle, &parts, decision, deadline).await else { return };
+        if let Some(check) = &check
+            && let Ok(firsts) = outcomes.iter().cloned().collect::<Result<Vec<SeqNum>, _>>()
+            && !check(&firsts).await
+        {
+            outcomes[0] = Err(AppendFailure::ConditionFailed(None));
+        }
         let mut together = Together::new(outcomes);
         let mut is_redone = false;
         loop {
