@@ -622,7 +622,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     fn answer_to(&mut self, now: Time, node: NodeId, id: RequestId, answer: Answer) {
         match &answer {
-            Answer::Color { info, .. } => self.learn(node, info),
+            Answer::Color { info, .. } | Answer::Created { info, .. } => self.learn(node, info),
             // A log can be opened from a listing without a separate lookup.
             Answer::Colors { colors, .. } => colors.iter().for_each(|info| self.learn(node, info)),
             Answer::Status { status, .. } => self.learn_from_status(node, status),
@@ -838,6 +838,7 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
         | Answer::Closing { .. }
         | Answer::AppendNotice(_) => None,
         Answer::Color { id, .. }
+        | Answer::Created { id, .. }
         | Answer::Colors { id, .. }
         | Answer::Status { id, .. }
         | Answer::Pong { id, .. }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use flexlog_protocol::Color;
 use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request};
 use flexlog_protocol::labels::{self, LabelReply, LabelRequest, Labels};
-use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 
 use crate::core::To;
 use crate::error::{CallError, ColorError};
@@ -142,23 +141,13 @@ impl Client {
         Log::new(self.handle.clone(), color, name.to_owned(), Vec::new()).labels().await
     }
 
-    /// Creates a color with its labels in one step, unless the name is taken.
+    /// Creates a color with its labels, unless the name is taken.
     pub(crate) async fn create_with_labels(
         &self,
         name: &str,
         placement: Placement,
         labels: Labels,
     ) -> Result<(), ColorError> {
-        let failed = |why| failed(&self.handle, name, why);
-        labels::check(&labels).map_err(failed)?;
-        // Longer texts would not fit into the request.
-        if name.len() > MAX_COLOR_NAME_BYTES {
-            let why = format!("it is longer than {MAX_COLOR_NAME_BYTES} bytes");
-            return Err(failed(Failure::BadName { name: name.to_owned(), why }));
-        }
-        if let Some(owner) = placement.owner.as_ref().filter(|it| it.is_empty() || it.len() > MAX_COLOR_NAME_BYTES) {
-            return Err(failed(Failure::Placement(format!("there is no position '{owner}'"))));
-        }
         let request = LabelRequest::Create { name: name.to_owned(), placement, labels };
         ask(&self.handle, name, request).await.map(drop)
     }

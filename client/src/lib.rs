@@ -28,6 +28,7 @@ mod conditional;
 // Public for the simulator.
 #[doc(hidden)]
 pub mod core;
+mod create;
 mod cursor;
 mod delete;
 mod error;
@@ -74,6 +75,7 @@ pub use uuid::Uuid;
 
 pub use atomic::AtomicAppendError;
 pub use conditional::Conditional;
+pub use create::Creation;
 pub use cursor::{Cursor, CursorError, SaveError};
 pub use error::{AppendError, AuxError, ColorError, NoAnswer, ReadError, StatusError, SubscribeError, TrimError};
 pub use feed::{Feed, FeedOptions, Records};
@@ -107,7 +109,7 @@ pub mod status {
 /// transport, or as the bytes of `Message::encode`.
 pub mod transport {
     pub use flexlog_protocol::api::{
-        Answer, AppendRequest, Appended, FailureCode, Placement, Request, RequestId, Role,
+        Answer, AppendRequest, Appended, FailureCode, NewColor, Placement, Request, RequestId, Role,
     };
     #[cfg(feature = "quic")]
     pub use flexlog_protocol::net::quic::certificate::{Certificate, CertificateFault, Moment};

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use crate::access::AccessRefusal;
 use crate::entry::Assign;
 use crate::ids::{ClusterId, Color, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
+use crate::labels::Labels;
 use crate::record::{Append, Record, Tag};
 use crate::wire::text::NO_REPLICA;
 
@@ -35,6 +36,21 @@ pub struct SpentTags {
     pub point: SeqNum,
     /// The tags.
     pub tags: Vec<Tag>,
+}
+
+/// A color to create, with all its settings.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewColor {
+    /// Its name.
+    pub name: String,
+    /// Its owner and width.
+    pub placement: Placement,
+    /// How long its records are kept.
+    pub retention: Retention,
+    /// Its labels.
+    pub labels: Labels,
+    /// A random number, by which the metadata recognizes a retry.
+    pub creator: u64,
 }
 
 /// The placement of a new color. It has no effect on an existing one.

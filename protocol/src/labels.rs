@@ -38,14 +38,6 @@ pub fn change_key_lifetime(labels: &mut Labels, change: BoundChange) {
     }
 }
 
-/// Whether `change` would leave the [`key_lifetime`] as it is.
-#[must_use]
-pub fn has_key_lifetime(labels: &Labels, change: BoundChange) -> bool {
-    let mut changed = labels.clone();
-    change_key_lifetime(&mut changed, change);
-    key_lifetime(&changed) == key_lifetime(labels)
-}
-
 /// Where a restored color comes from. The label's value is `RUN CLUSTER COLOR`, with the color in hexadecimal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestoredFrom {

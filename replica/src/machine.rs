@@ -353,6 +353,7 @@ impl Replica {
             Request::Bind { .. } => {}
             // The server answers these itself.
             Request::Lookup { id, .. }
+            | Request::CreateColor { id, .. }
             | Request::Colors { id, .. }
             | Request::Status { id }
             | Request::Ping { id }

@@ -163,6 +163,8 @@ fields! {
         move_failure, with_move_failure: Option<String>;
         /// Its labels.
         labels, with_labels: Labels;
+        /// The random number of the request that created it, by which a retry is recognized.
+        creator, with_creator: Option<u64>;
         /// The random number of the last change of its labels, by which a retry is recognized.
         label_change, with_label_change: Option<u64>;
         /// In the first color of a Kafka topic: what remains to be done to the others.

@@ -404,7 +404,7 @@ impl ColorRecord {
     /// Converts the record into the tombstone that remains after deletion.
     pub(crate) fn into_tombstone(self) -> Self {
         let tombstone = Self { owner: Self::NO_OWNER, retention: Retention::default(), ..self };
-        tombstone.with_labels(Labels::new()).with_label_change(None).with_unfinished(None)
+        tombstone.with_labels(Labels::new()).with_creator(None).with_label_change(None).with_unfinished(None)
     }
 
     /// Whether the color is deleted: no name resolves to it, and its records are to be trimmed.

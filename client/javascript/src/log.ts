@@ -180,10 +180,16 @@ export class Log {
     return this.#call({ method: "GET", path: "", signal: options.signal }, (json) => decodeStats(json.stats));
   }
 
-  /** Creates the color, unless it exists as asked. */
+  /**
+   * Creates the color, unless it exists as asked.
+   *
+   * With any option, an omitted bound or compaction means none. Without options, any existing color will do.
+   */
   async create(options: CreateOptions = {}): Promise<Color> {
     checkMembers(options, ["owner", "width", "labels", "compaction", ...RETENTION_OPTIONS], "create");
-    return this.#call({ method: "PUT", path: "", body: encodeSettings(options), signal: options.signal }, decodeColor);
+    const settings = encodeSettings(options);
+    const body = settings === "{}" ? "" : settings;
+    return this.#call({ method: "PUT", path: "", body, signal: options.signal }, decodeColor);
   }
 
   /** Changes how long records are kept. Null removes a bound, and one that is not given stays. */

@@ -67,7 +67,7 @@ impl<C> Call<C> {
     }
 
     fn may_create(&self) -> bool {
-        matches!(self.request, Request::Lookup { create: Some(_), .. })
+        matches!(self.request, Request::Lookup { create: Some(_), .. } | Request::CreateColor { .. })
     }
 
     fn next_hedge(&self, now: Time) -> Time {
@@ -78,7 +78,11 @@ impl<C> Call<C> {
     fn may_succeed_elsewhere(&self, code: FailureCode) -> bool {
         let needs_metadata = matches!(
             self.request,
-            Request::Lookup { .. } | Request::Colors { .. } | Request::DeleteColor { .. } | Request::Labels { .. }
+            Request::Lookup { .. }
+                | Request::CreateColor { .. }
+                | Request::Colors { .. }
+                | Request::DeleteColor { .. }
+                | Request::Labels { .. }
         );
         needs_metadata && code == FailureCode::Metadata
     }
@@ -262,7 +266,7 @@ impl<C> Calls<C> {
             answer => {
                 // An unknown call has timed out, or was answered over another connection.
                 let call = self.open.remove(&id)?;
-                if call.may_create() && matches!(answer, Answer::Color { .. }) {
+                if call.may_create() && matches!(answer, Answer::Color { .. } | Answer::Created { .. }) {
                     self.last_creation = Some((from, now));
                 }
                 if !call.tried.is_empty() {

@@ -46,7 +46,7 @@ pub struct ColorSpec {
     pub owner: Option<String>,
     /// The number of shards, one by default.
     pub width: Option<NonZeroU32>,
-    /// How long its records are kept.
+    /// How long the records of a new color are kept.
     pub retention: RetentionChange,
     /// The labels of a new color.
     pub labels: Labels,
@@ -176,33 +176,6 @@ impl Client {
         self.ask_color(name, None, RetentionChange::default()).await
     }
 
-    /// Creates a color from `spec`. If it exists, changes its retention, but not its owner, width or labels.
-    /// Returns the resulting metadata.
-    ///
-    /// ```no_run
-    /// # async fn example(client: flexlog_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use std::num::NonZeroU32;
-    ///
-    /// use flexlog_client::ColorSpec;
-    ///
-    /// let info = client.ensure_color(ColorSpec::new("orders").width(NonZeroU32::new(2))).await?;
-    /// println!("{} owns it, and it is on {} shards", info.owner, info.shards.len());
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// As [`Client::color`]. After [`ColorError::NoAnswer`] the change may have been made; retrying is safe.
-    pub async fn ensure_color(&self, spec: ColorSpec) -> Result<ColorInfo, ColorError> {
-        let ColorSpec { name, owner, width, retention, labels } = spec;
-        let placement = Placement { owner, width: width.map_or(0, NonZeroU32::get) };
-        if labels.is_empty() {
-            return self.ask_color(&name, Some(placement), retention).await;
-        }
-        self.create_with_labels(&name, placement, labels).await?;
-        self.ask_color(&name, None, retention).await
-    }
-
     /// Changes how long the records of the existing color `name` are kept. Returns the resulting metadata.
     ///
     /// # Errors
@@ -252,11 +225,11 @@ impl Client {
     }
 
     /// Sends a request that concerns the whole cluster.
-    async fn ask(&self, request: impl FnOnce(RequestId) -> Request) -> Result<Answer, CallError> {
+    pub(crate) async fn ask(&self, request: impl FnOnce(RequestId) -> Request) -> Result<Answer, CallError> {
         self.handle.call(self.handle.deadline(), To::Home, request).await
     }
 
-    async fn ask_color(
+    pub(crate) async fn ask_color(
         &self,
         name: &str,
         create: Option<Placement>,

@@ -18,6 +18,7 @@ use crate::call::{self, BYTE_ORDER_MARK, Call, Query};
 use crate::caller::Missing;
 use crate::idempotency;
 use crate::json::{self, Data, Header, NewRecord, Number};
+use crate::precondition::{self, Precondition};
 use crate::problem::{Code, Problem};
 
 /// An append that fails within this time did not reach its own deadline.
@@ -261,6 +262,7 @@ impl Append {
         if self.records.is_empty() {
             return Err(RecordError::RecordCount { records: 0 }.into());
         }
+        precondition::claim_name(&call).await?;
         let extra_records = self.records.len().saturating_sub(MAX_RECORDS_PER_TOKEN);
         let memory =
             call.caller.shares.bodies.take(extra_records * split::RECORD_OVERHEAD_BYTES + self.extension_bytes)?;
@@ -292,7 +294,7 @@ impl Append {
         call.caller.admits_append(call.color())?;
         let _turn = call.caller.turn_to_append(self.bytes).await?;
         let names_a_record = |condition: &Condition| matches!(condition, Condition::Tag { last: Some(_), .. });
-        let must_exist = self.conditions.iter().any(names_a_record) || call.header("if-match").is_some();
+        let must_exist = self.conditions.iter().any(names_a_record) || call.precondition() != Precondition::Nothing;
         let missing = if must_exist { Missing::Fail } else { Missing::Create };
         call.caller.writer().await?.with(call.color(), missing, |log| self.to(log, call)).await
     }

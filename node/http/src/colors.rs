@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, Failure, LabelOutcome, Labels, Log, RetentionChange};
+use flexlog_client::{
+    BoundChange, Client, ColorInfo, ColorSpec, Creation, Failure, LabelOutcome, Labels, Log, Retention, RetentionChange,
+};
 use flexlog_protocol::api::functions_state_of;
+use flexlog_protocol::compaction::{self, POLICY_LABEL};
 use flexlog_protocol::labels;
 use flexlog_protocol::zone;
 use futures::future::join_all;
@@ -20,6 +23,7 @@ use crate::caller::Missing;
 use crate::compaction::{PolicyChange, compaction_json};
 use crate::idempotency;
 use crate::json::{Number, time};
+use crate::precondition::{self, Precondition};
 use crate::problem::{Code, Problem};
 use crate::read::{DEFAULT_LIMIT, MAX_LIMIT};
 
@@ -155,13 +159,46 @@ impl Settings {
         RetentionChange { max_age_secs: self.max_age_secs, max_bytes: self.max_bytes }
     }
 
+    fn spec(&self, name: &str) -> ColorSpec {
+        let mut spec = ColorSpec::new(name).width(self.width).retention(self.retention());
+        spec.owner.clone_from(&self.owner);
+        spec.labels = self.labels.clone().unwrap_or_default();
+        labels::change_key_lifetime(&mut spec.labels, self.key_lifetime_secs);
+        if let PolicyChange::Replace(given) = &self.compaction {
+            let policy = given.as_ref().map(|it| it.policy(&spec.labels));
+            compaction::set(&mut spec.labels, policy.as_ref());
+        }
+        spec
+    }
+
     fn matches(&self, info: &ColorInfo, labels: &Labels) -> bool {
         self.owner.as_ref().is_none_or(|owner| zone::is_position(owner, &info.owner))
             && self.width.is_none_or(|width| width.get() as usize == info.shards.len())
-            && self.retention().apply(info.retention) == info.retention
-            && labels::has_key_lifetime(labels, self.key_lifetime_secs)
+            && other_expiry(&self.spec(&info.name), info, labels).is_none()
             && self.compaction.matches(labels)
             && self.labels.iter().flatten().all(|(name, value)| labels.get(name) == Some(value))
+    }
+}
+
+/// A setting by which a color loses records or keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Expiry {
+    Retention,
+    KeyLifetime,
+    Compaction,
+}
+
+/// The first such setting in which an existing color differs from `spec`. A creator who omits one expects none.
+#[must_use]
+pub fn other_expiry(spec: &ColorSpec, info: &ColorInfo, labels: &Labels) -> Option<Expiry> {
+    if spec.retention.apply(Retention::default()) != info.retention {
+        Some(Expiry::Retention)
+    } else if labels::key_lifetime(&spec.labels) != labels::key_lifetime(labels) {
+        Some(Expiry::KeyLifetime)
+    } else if spec.labels.contains_key(POLICY_LABEL) != labels.contains_key(POLICY_LABEL) {
+        Some(Expiry::Compaction)
+    } else {
+        None
     }
 }
 
@@ -196,24 +233,22 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
     check_retention(&call, &settings, is_forced)?;
     settings.labels.iter().try_for_each(check_labels)?;
     let client = &call.caller.reader.client;
-    // An existing color must not lose records to a retention that was meant for a new one.
-    let (status, info) = match client.color_info(call.color()).await {
-        Err(error) if error.is_no_such_color() => {
-            let mut spec = ColorSpec::new(call.color()).width(settings.width).retention(settings.retention());
-            spec.owner.clone_from(&settings.owner);
-            spec.labels = settings.labels.clone().unwrap_or_default();
-            labels::change_key_lifetime(&mut spec.labels, settings.key_lifetime_secs);
-            if let PolicyChange::Replace(given) = &settings.compaction {
-                let policy = given.as_ref().map(|it| it.policy(&spec.labels));
-                flexlog_protocol::compaction::set(&mut spec.labels, policy.as_ref());
-            }
-            (StatusCode::CREATED, client.ensure_color(spec).await?)
-        }
-        found => (StatusCode::OK, found?),
+    let spec = settings.spec(call.color());
+    // A lookup comes first, since it needs fewer rights.
+    let (status, info) = match (client.color_info(call.color()).await, call.precondition()) {
+        (Err(error), Precondition::Exists) if error.is_no_such_color() => return Err(precondition::missing(&call)),
+        (Err(error), _) if error.is_no_such_color() => match client.create_color(spec).await? {
+            Creation::Created(info) => (StatusCode::CREATED, info),
+            Creation::Exists(info) => (StatusCode::OK, info),
+        },
+        (found, _) => (StatusCode::OK, found?),
     };
+    if status == StatusCode::OK && call.precondition() == Precondition::Missing {
+        return Err(precondition::present());
+    }
     let labels = client.labels_of(&info.name, info.color).await?;
     let color = color_json(&info, &labels);
-    if status == StatusCode::OK && !settings.matches(&info, &labels) {
+    if status == StatusCode::OK && !call.body.is_empty() && !settings.matches(&info, &labels) {
         return Err(Problem::new(Code::COLOR_EXISTS, format!("the color already exists, as {color}")));
     }
     Ok((status, call.answer(&color)?).into_response())
@@ -230,6 +265,7 @@ pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
     if settings.labels.is_some() {
         return Err(Problem::bad_request("PATCH does not change labels").next_step("Use POST …/labels."));
     }
+    precondition::forbid_change(&call)?;
     let client = &call.caller.reader.client;
     let info = client.set_retention(call.color(), settings.retention()).await?;
     client.log(&info)?.change_key_lifetime(settings.key_lifetime_secs).await?;
@@ -251,6 +287,7 @@ pub(crate) async fn replace_labels(call: Call) -> Result<Response, Problem> {
     call.query(&[])?;
     let Change { expected, labels } = call.json()?;
     [&expected, &labels].into_iter().try_for_each(check_labels)?;
+    precondition::forbid_change(&call)?;
     let log = call.caller.reader.client.existing_color(call.color()).await?;
     match log.replace_labels(&expected, &labels).await? {
         LabelOutcome::Replaced => call.answer(&json!({ "labels": labels })),
@@ -264,6 +301,7 @@ pub(crate) async fn replace_labels(call: Call) -> Result<Response, Problem> {
 
 pub(crate) async fn delete(call: Call) -> Result<StatusCode, Problem> {
     call.query(&[])?;
+    precondition::forbid_change(&call)?;
     match call.caller.reader.client.delete_color(call.color()).await? {
         true => Ok(StatusCode::NO_CONTENT),
         false => Err(Problem::new(Code::NO_SUCH_COLOR, format!("there is no color named '{}'", call.color()))),
@@ -274,6 +312,7 @@ pub(crate) async fn trim(call: Call) -> Result<Response, Problem> {
     let query = call.query(&["upto", "tag"])?;
     let upto = query.number("upto")?.ok_or_else(|| Problem::bad_request("upto=NUMBER is missing in the query"))?;
     let tag = &query.tag()?;
+    precondition::forbid_change(&call)?;
     let trim = |log: Log| async move {
         if let Some(tag) = tag {
             log.tag(tag.clone()).trim(upto).await?;

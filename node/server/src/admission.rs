@@ -219,6 +219,7 @@ fn is_operation(request: &Request) -> bool {
             | Request::SpentTags { .. }
             | Request::Quota { .. }
             | Request::Locate { .. }
+            | Request::CreateColor { .. }
             | Request::DeleteColor { .. }
             | Request::Labels { .. }
             | Request::Access { .. }

@@ -11,9 +11,10 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
-use flexlog_client::{ColorError, ColorSpec};
+use flexlog_client::{ColorError, ColorSpec, Creation};
+use flexlog_http::colors::{Expiry, other_expiry};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
-use flexlog_protocol::labels::{change_key_lifetime, has_key_lifetime, key_lifetime};
+use flexlog_protocol::labels::{change_key_lifetime, key_lifetime};
 use flexlog_protocol::zone;
 use flexlog_protocol::{Compaction, Labels, SeqNum, Tag};
 use serde_json::{Value, json};
@@ -45,7 +46,7 @@ pub(crate) struct TrimArgs {
 /// What `flexlog color` does.
 #[derive(Subcommand)]
 pub(crate) enum ColorCommand {
-    /// Create a color, optionally with its placement and retention.
+    /// Create a color, optionally with its placement and retention. An existing one is never changed.
     Create(CreateArgs),
     /// Change a color's retention, key lifetime or compaction.
     Set(SetArgs),
@@ -188,34 +189,38 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
     args.bounds.check(&args.color)?;
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
-    let change = args.bounds.change();
-    let lifetime = args.bounds.key_lifetime.unwrap_or_default();
-    // Accept an existing color with the same settings, so that a script may run twice. Changing the settings could trim
-    // records by mistake.
+    let width = args.width.and_then(NonZeroU32::new);
+    let mut spec = ColorSpec::new(&args.color).width(width).retention(args.bounds.change());
+    spec.owner.clone_from(&args.owner);
+    spec.labels = args.compaction.applied_to(&args.labels.iter().cloned().collect())?;
+    change_key_lifetime(&mut spec.labels, args.bounds.key_lifetime.unwrap_or_default());
+    labels::check(&args.color, &spec.labels)?;
+    // A lookup comes first, since it needs fewer rights.
     let info = match client.color_info(&args.color).await {
-        Err(error) if error.is_no_such_color() => {
-            let mut spec = ColorSpec::new(&args.color).width(args.width.and_then(NonZeroU32::new)).retention(change);
-            spec.owner.clone_from(&args.owner);
-            spec.labels = args.compaction.applied_to(&args.labels.iter().cloned().collect())?;
-            change_key_lifetime(&mut spec.labels, lifetime);
-            labels::check(&args.color, &spec.labels)?;
-            let created = client.ensure_color(spec).await?;
-            return print(&args.common, &created, &client.labels_of(&created.name, created.color).await?);
-        }
+        Err(error) if error.is_no_such_color() => match client.create_color(spec.clone()).await? {
+            Creation::Created(info) => {
+                return print(&args.common, &info, &client.labels_of(&info.name, info.color).await?);
+            }
+            Creation::Exists(info) => info,
+        },
         found => found?,
     };
+    // An existing color with the same settings is accepted, so that a script may run twice.
     let labels = client.labels_of(&info.name, info.color).await?;
+    let has_settings = spec != ColorSpec::new(&args.color) || args.bounds.key_lifetime.is_some();
+    let expiry = if has_settings { other_expiry(&spec, &info, &labels) } else { None };
     let why = if !is_there(&args, &info) {
         format!("{}: to change that, use `flexlog color move`", place(&info))
-    } else if change.apply(info.retention) != info.retention {
+    } else if expiry == Some(Expiry::Retention) {
         format!("{}: to change that, use `flexlog color set`", in_words(&info.retention))
-    } else if !has_key_lifetime(&labels, lifetime) {
+    } else if expiry == Some(Expiry::KeyLifetime) {
         "with another key lifetime: to change that, use `flexlog color set`".to_owned()
-    } else if args.compaction.applied_to(&labels)? != labels {
+    } else if expiry == Some(Expiry::Compaction) || args.compaction.applied_to(&labels)? != labels {
         "with another compaction policy: to change that, use `flexlog color set`".to_owned()
     } else if let Some((name, value)) = args.labels.iter().find(|(name, value)| labels.get(name) != Some(value)) {
         format!("without the label {name}={value}: to change that, use `flexlog color labels`")
     } else {
+        note(&format!("color '{}' already exists, and keeps its settings", info.name));
         return print(&args.common, &info, &labels);
     };
     Err(Stop::Failed(format!("color '{}' already exists, {why}", info.name)))

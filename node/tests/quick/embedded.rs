@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_protocol::api::{
-    Answer, AppendRequest, ColorInfo, Failure, Hello, Placement, Request, RetentionChange, Role,
+    Answer, AppendRequest, ColorInfo, Failure, Hello, NewColor, Placement, Request, Retention, RetentionChange, Role,
 };
 use flexlog_protocol::net::{ClientConnection, Connect};
 use flexlog_protocol::transfer::{Ask, Command, Finish};
@@ -358,5 +358,17 @@ async fn many_records_that_do_not_count_are_passed_by() {
         let from = first.plus(1).unwrap();
         let next = Request::ReadNext { id: 3, color, tag: Some(odd), from, wait_micros: 1_000_000 };
         assert!(matches!(talk.ask(next).await, Answer::Record { number, .. } if number == last));
+    }
+}
+
+#[tokio::test]
+async fn a_resent_creation_is_recognized() {
+    let folder = flexlog_testkit::memory_folder();
+    let cluster = Embedded::builder(folder.path()).start().unwrap();
+    for (creator, is_new) in [(7, true), (8, false), (7, true)] {
+        let (placement, retention) = (Placement::default(), Retention::default());
+        let color = Box::new(NewColor { name: "a".into(), placement, retention, labels: [].into(), creator });
+        let answer = Talk::to(&cluster).await.ask(Request::CreateColor { id: 1, color }).await;
+        assert_eq!(matches!(answer, Answer::Created { .. }), is_new, "{answer:?}");
     }
 }

@@ -11,6 +11,7 @@ mod colors;
 mod compaction;
 mod config;
 mod connections;
+mod creation;
 mod embedded;
 mod headers;
 mod input;

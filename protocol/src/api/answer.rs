@@ -50,6 +50,13 @@ pub enum Answer {
         /// The color.
         info: ColorInfo,
     },
+    /// The color that this request, or an earlier copy of it, has created.
+    Created {
+        /// The request's id.
+        id: RequestId,
+        /// The color.
+        info: ColorInfo,
+    },
     /// Some colors in order of their names. An empty page is the last.
     Colors {
         /// The request's id.

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 #[cfg(doc)]
 use super::{Answer, Retention, delivered_cost};
-use super::{AppendRequest, Placement, RequestId, RetentionChange};
+use super::{AppendRequest, NewColor, Placement, RequestId, RetentionChange};
 use crate::access::AccessRequest;
 use crate::labels::LabelRequest;
 use crate::quota::QuotaRequest;
@@ -31,6 +31,14 @@ pub enum Request {
         create: Option<Placement>,
         /// A change to the color's [`Retention`]. The answer has the retention after the change.
         retention: RetentionChange,
+    },
+    /// Creates a color, unless its name is taken. Answered by [`Answer::Created`], or by [`Answer::Color`] with the
+    /// unchanged color of another creator. A node of 0.1.3 gets a lookup instead, and so may answer `NoSuchColor`.
+    CreateColor {
+        /// The request's id.
+        id: RequestId,
+        /// The color.
+        color: Box<NewColor>,
     },
     /// Lists the colors. Answered by [`Answer::Colors`], in pages.
     Colors {
@@ -349,6 +357,7 @@ impl Request {
     pub fn awaited(&self) -> Option<RequestId> {
         match self {
             Self::Lookup { id, .. }
+            | Self::CreateColor { id, .. }
             | Self::Colors { id, .. }
             | Self::Status { id, .. }
             | Self::Ping { id, .. }
@@ -416,6 +425,7 @@ impl Request {
             | Self::DeleteColor { color, .. }
             | Self::Note { note: Note::Resolve { color, .. } | Note::TrimTag { color, .. }, .. } => Some(*color),
             Self::Lookup { .. }
+            | Self::CreateColor { .. }
             | Self::Colors { .. }
             | Self::Status { .. }
             | Self::Ping { .. }

@@ -119,6 +119,7 @@ wire! {
     Self::AppendRefused { token: Token { shard, session, seq }, member, why }
         <=> (id, Kind::AppendRefused(proto::AppendRefused { shard, session, seq, member, why })), with id = 0;
     Self::Color { id, info } <=> (id, Kind::Color(info));
+    Self::Created { id, info } <=> (id, Kind::Created(info));
     Self::Colors { id, colors } <=> (id, Kind::Colors(proto::ColorPage { colors }));
     Self::Status { id, status } <=> (id, Kind::Status(status));
     Self::Pong { id, holder } <=> (id, Kind::Pong(proto::Pong { holder }));

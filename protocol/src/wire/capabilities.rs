@@ -11,10 +11,13 @@ impl Capabilities {
     pub const COMPRESSED_APPENDS: Self = Self(1 << 17);
     /// An operation can be larger than an auxiliary value.
     pub const LARGE_OPERATIONS: Self = Self(1 << 26);
+    /// The request that creates a color with all its settings, and tells who has created it.
+    pub const CREATE_COLOR: Self = Self(1 << 29);
     /// Those of this program.
     pub const ALL: Self = Self(
         Self::REQUIRED.0
             | Self::LARGE_OPERATIONS.0
+            | Self::CREATE_COLOR.0
             | if cfg!(feature = "zstd") { Self::COMPRESSED_APPENDS.0 } else { 0 },
     );
 

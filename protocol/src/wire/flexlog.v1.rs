@@ -59,7 +59,7 @@ pub struct Request {
     pub id: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61, 70, 71, 72"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 24, 25, 60, 61, 70, 71, 72, 80"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -120,6 +120,8 @@ pub mod request {
         /// JSON, at most 64 KiB; one that fits into an auxiliary value is sent as that
         #[prost(bytes, tag = "72")]
         Operation(::prost::bytes::Bytes),
+        #[prost(message, tag = "80")]
+        CreateColor(super::NewColor),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -387,6 +389,27 @@ pub struct Lookup {
     #[prost(message, optional, tag = "4")]
     pub create: ::core::option::Option<Placement>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NewColor {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub placement: ::core::option::Option<Placement>,
+    #[prost(message, optional, tag = "3")]
+    pub retention: ::core::option::Option<Retention>,
+    #[prost(message, repeated, tag = "4")]
+    pub labels: ::prost::alloc::vec::Vec<Label>,
+    /// random, and equal in all copies of one request
+    #[prost(fixed64, tag = "5")]
+    pub creator: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Label {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Placement {
     /// the name of the owning position; if absent, the node chooses
@@ -500,7 +523,7 @@ pub struct Answer {
     pub code: i32,
     #[prost(
         oneof = "answer::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60, 70, 71, 61"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60, 70, 71, 61, 80"
     )]
     pub kind: ::core::option::Option<answer::Kind>,
 }
@@ -563,6 +586,8 @@ pub mod answer {
         Stable(super::Stable),
         #[prost(message, tag = "61")]
         Lost(super::Lost),
+        #[prost(message, tag = "80")]
+        Created(super::ColorInfo),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1565,10 +1590,7 @@ pub struct LeaderToMember {
     pub to: u32,
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<Incarnation>,
-    #[prost(
-        oneof = "leader_to_member::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20"
-    )]
+    #[prost(oneof = "leader_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20")]
     pub kind: ::core::option::Option<leader_to_member::Kind>,
 }
 /// Nested message and enum types in `LeaderToMember`.
@@ -1724,10 +1746,7 @@ pub struct MemberToLeader {
     pub from: u32,
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<Incarnation>,
-    #[prost(
-        oneof = "member_to_leader::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24, 60"
-    )]
+    #[prost(oneof = "member_to_leader::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24, 60")]
     pub kind: ::core::option::Option<member_to_leader::Kind>,
 }
 /// Nested message and enum types in `MemberToLeader`.
@@ -1847,10 +1866,7 @@ pub struct MemberToMember {
     pub from: u32,
     #[prost(uint32, tag = "3")]
     pub to: u32,
-    #[prost(
-        oneof = "member_to_member::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 17"
-    )]
+    #[prost(oneof = "member_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 17")]
     pub kind: ::core::option::Option<member_to_member::Kind>,
 }
 /// Nested message and enum types in `MemberToMember`.

@@ -13,10 +13,10 @@ use super::{
     Capabilities, Frames, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, append, embedded,
     for_each_message, put_all, scan,
 };
-use crate::api::{AppendRequest, BoundChange, Failure, Placement, Request, RetentionChange};
-use crate::limits::{MAX_AUX_BYTES, MAX_OPERATION_BYTES, MAX_RECORD_BYTES};
+use crate::api::{AppendRequest, BoundChange, Failure, NewColor, Placement, Request, RetentionChange};
+use crate::limits::{MAX_AUX_BYTES, MAX_LABELS, MAX_OPERATION_BYTES, MAX_RECORD_BYTES};
 use crate::quota::MAX_RELEASED_TAGS;
-use crate::{Epoch, Lsn, SeqNum, SessionId, ShardId, UnixNanos};
+use crate::{Epoch, Labels, Lsn, SeqNum, SessionId, ShardId, UnixNanos};
 
 impl Message for Request {
     /// Large appends are split.
@@ -34,6 +34,10 @@ impl Message for Request {
                     } else {
                         (*id, Some(Kind::Aux(embedded::requests::omitted_operation())))
                     }
+                }
+                Self::CreateColor { id, color } if !agreed.has(Capabilities::CREATE_COLOR) => {
+                    let name = color.name.clone();
+                    Self::Lookup { id: *id, name, create: None, retention: RetentionChange::default() }.to_wire()
                 }
                 _ => request.to_wire(),
             };
@@ -72,6 +76,11 @@ impl Request {
                 let owner = create.as_ref().and_then(|placement| placement.owner.as_ref());
                 ("a name", name.len().max(owner.map_or(0, String::len)), MAX_RECORD_BYTES)
             }
+            Self::CreateColor { color, .. } => (
+                "a name",
+                color.name.len().max(color.placement.owner.as_ref().map_or(0, String::len)),
+                MAX_RECORD_BYTES,
+            ),
             Self::Colors { after: Some(name), .. } => ("a name", name.len(), MAX_RECORD_BYTES),
             _ => return Ok(()),
         };
@@ -130,6 +139,7 @@ wire! {
     refuse: (_, Some(Kind::Append(_))) => "a request has two types";
     Self::Lookup { id, name, create, retention }
         <=> (id, Some(Kind::Lookup(proto::Lookup { name, create, retention })));
+    Self::CreateColor { id, color } <=> (id, Some(Kind::CreateColor(color)));
     Self::Colors { id, after } <=> (id, Some(Kind::Colors(proto::Colors { after })));
     Self::Status { id } <=> (id, Some(Kind::Status(proto::StatusAsk {})));
     Self::Ping { id } <=> (id, Some(Kind::Ping(proto::Ping {})));
@@ -204,6 +214,20 @@ impl Wire<Vec<u64>> for Vec<Range<SeqNum>> {
 }
 
 wire! { Placement { owner, width } }
+defaulted!(Placement as proto::Placement, |placement: &Placement| *placement != Placement::default());
+
+wire! { NewColor { name, placement, retention, labels, creator } }
+
+impl Wire<Vec<proto::Label>> for Labels {
+    fn to_wire(&self) -> Vec<proto::Label> {
+        self.iter().map(|(name, value)| proto::Label { name: name.clone(), value: value.clone() }).collect()
+    }
+
+    fn from_wire(labels: Vec<proto::Label>) -> Result<Self, WireError> {
+        ensure(labels.len() <= MAX_LABELS, "a color must have at most 32 labels")?;
+        Ok(labels.into_iter().map(|label| (label.name, label.value)).collect())
+    }
+}
 
 wire! { RetentionChange { max_age_secs, max_bytes } }
 defaulted!(RetentionChange as proto::RetentionChange, |change: &RetentionChange| !change.is_nothing());

@@ -332,13 +332,16 @@ class AsyncLog:
         labels: Mapping[str, str] | None = None,
         compaction: Compaction | None = None,
     ) -> Color:
-        """Creates the color, unless it exists as asked. `width` is its number of shards."""
+        """Creates the color, unless it exists as asked. `width` is its number of shards.
+
+        With any option, an omitted bound or compaction means none. Without options, any existing color will do.
+        """
         spec = {"owner": owner, "width": width, "max_age_secs": _seconds(max_age), "max_bytes": max_bytes}
         given: dict[str, object] = {name: value for name, value in spec.items() if value is not None}
         if compaction is not None:
             given["compaction"] = policy_json(compaction)
         body = {**given, "labels": dict(labels)} if labels else given
-        return values.color_of(await self._connection.call(Request("PUT", self._path, json=body)))
+        return values.color_of(await self._connection.call(Request("PUT", self._path, json=body or None)))
 
     async def set_retention(
         self, *, max_age: timedelta | EllipsisType | None = ..., max_bytes: int | EllipsisType | None = ...

@@ -108,7 +108,7 @@ pub async fn try_create_color_with_labels(
     }
     let mut batch = NewColors::after(version, cluster);
     let definition = Definition { labels: labels.clone(), ..Definition::default() };
-    let record = batch.add(store, name, placement, deletions, &definition).await?;
+    let record = batch.add(store, name, placement, deletions, &definition, None).await?;
     Ok(batch.try_commit(store).await?.and(record))
 }
 
@@ -135,6 +135,7 @@ impl NewColors {
         placement: &Placement,
         deletions: Deletions,
         definition: &Definition,
+        creator: Option<u64>,
     ) -> Result<Option<ColorRecord>, OperationError> {
         // Concurrent creators write the same key, whichever Unicode form they use.
         let name = name.composed();
@@ -144,7 +145,7 @@ impl NewColors {
         check_available(&self.cluster, std::slice::from_ref(&name), deletions.tombstones)?;
         let (record, cluster) = new_color(copy, self.cluster.clone(), name, placement, deletions).await?;
         self.cluster = cluster;
-        self.records.push(record.with_definition(definition.clone()));
+        self.records.push(record.with_definition(definition.clone()).with_creator(creator));
         Ok(self.records.last().cloned())
     }
 

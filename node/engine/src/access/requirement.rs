@@ -39,6 +39,9 @@ impl<'a> Requirement<'a> {
             Request::Lookup { ref name, retention, .. } => {
                 Self::ByName(if retention.is_nothing() { Action::Describe } else { Action::Manage }, name)
             }
+            Request::CreateColor { ref color, .. } => {
+                Self::ByName(if color.retention.is_unlimited() { Action::Create } else { Action::Manage }, &color.name)
+            }
             Request::Tail { color, .. } | Request::Stable { color, .. } | Request::Since { color, .. } => {
                 Self::ById(Action::Describe, color)
             }
@@ -85,7 +88,7 @@ mod tests {
     use std::sync::Arc;
 
     use flexlog_protocol::access::AccessRequest;
-    use flexlog_protocol::api::{AppendRequest, BoundChange, Placement, RetentionChange};
+    use flexlog_protocol::api::{AppendRequest, BoundChange, NewColor, Placement, Retention, RetentionChange};
     use flexlog_protocol::transfer::{Ask, ShardRequest};
     use flexlog_protocol::{SeqNum, SessionId, ShardId, Tag, Token};
     use uuid::Uuid;
@@ -111,7 +114,14 @@ mod tests {
         let unlimited = RetentionChange { max_bytes: BoundChange::Remove, ..RetentionChange::default() };
         let replace = LabelRequest::Replace { color, change: 1, expected: [].into(), labels: [].into() };
         let create = LabelRequest::Create { name: "a".into(), placement: Placement::default(), labels: [].into() };
+        let new_color = |max_bytes| {
+            let (placement, retention) = (Placement::default(), Retention { max_age_secs: None, max_bytes });
+            let color = NewColor { name: "a".into(), placement, retention, labels: [].into(), creator: 1 };
+            Request::CreateColor { id, color: Box::new(color) }
+        };
         vec![
+            (new_color(None), ByName(Action::Create, "a")),
+            (new_color(Some(std::num::NonZeroU64::MIN)), ByName(Manage, "a")),
             (lookup(RetentionChange::default()), ByName(Describe, "a")),
             (lookup(unlimited), ByName(Manage, "a")),
             (Request::Colors { id, after: Some("a".into()) }, AnyColor(Describe, "list")),

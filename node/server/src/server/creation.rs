@@ -12,9 +12,9 @@ use std::rc::Rc;
 use std::slice;
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::api::{self, Failure, Retention, RetentionChange};
+use flexlog_protocol::api::{self, Failure};
 use flexlog_protocol::topic::Definition;
-use flexlog_protocol::{Color, Epoch, Labels, Position};
+use flexlog_protocol::{Color, Epoch, Position};
 use flexlog_tree_config::operations::topics::BATCH;
 use flexlog_tree_config::operations::{
     self, Deletions, NewColors, NewRestore, OperationError, Placement, Tree, UnnamedColor,
@@ -39,6 +39,7 @@ struct NewColor {
     name: ColorName,
     placement: Placement,
     definition: Definition,
+    creator: Option<u64>,
     fence: Fence,
     /// The epoch that the owner is known to have passed.
     passed: Epoch,
@@ -93,20 +94,18 @@ impl Creator {
         self.probes.avoid_lost_shards(&self.catalog, &self.mode, preferred, choose).await
     }
 
-    /// Finds a color by name, or creates it with `labels` if `create` gives a placement. Also returns whether its
-    /// creation has set the `retention`.
+    /// Finds a color by name, or creates it in one step if `create` gives a placement. Also returns whether this call
+    /// has created it. Only a new color gets the `definition` and the `creator`.
     pub(super) async fn find_or_create(
         &self,
         fence: &Fence,
         name: &str,
         create: Option<api::Placement>,
-        labels: &Labels,
-        retention: RetentionChange,
+        definition: Definition,
+        creator: Option<u64>,
     ) -> Result<(ColorRecord, bool), Failure> {
         let parsed = color_name(name)?;
         let existing = |record| (record, false);
-        // The only server would not learn of a retention from its metadata.
-        let retention = (!self.mode.is_only_server()).then(|| retention.apply(Retention::default()));
         // The batch finds out whether a name that is unknown here is new.
         let is_known = self.catalog.has_heard_of(name).await;
         let requested = match create {
@@ -125,16 +124,15 @@ impl Creator {
             // The placement applies only to a new color.
             Err(why) => return self.catalog.lookup(name).await.map(existing).or(Err(why)),
         };
-        let definition = Definition { labels: labels.clone(), retention: retention.unwrap_or_default() };
-        let fence = fence.clone();
-        let mut new = NewColor { name: parsed, placement, definition, fence, passed: Epoch(0), since: Instant::now() };
+        let (fence, since) = (fence.clone(), Instant::now());
+        let mut new = NewColor { name: parsed, placement, definition, creator, fence, passed: Epoch(0), since };
         loop {
             let outcome = self.queue.submit(new.clone(), async |batch| self.create_all(batch).await).await?;
             match outcome.transpose()? {
                 Some(Outcome::Created(record)) => {
                     // The color may belong to another shard.
                     let _ = self.catalog.admit(&record);
-                    return Ok((*record, retention.is_some()));
+                    return Ok((*record, true));
                 }
                 Some(Outcome::Exists) => match self.catalog.lookup(name).await {
                     Err(Failure::NoSuchColor(_)) => {}
@@ -175,7 +173,7 @@ impl Creator {
         cluster: &ClusterRecord,
         new: &NewColor,
     ) -> Result<Outcome, OperationError> {
-        let NewColor { name, placement, definition, fence, passed, .. } = new;
+        let NewColor { name, placement, definition, creator, fence, passed, .. } = new;
         let local = self.catalog.local();
         if operations::find_color(local, name).await?.is_some() {
             return Ok(Outcome::Exists);
@@ -186,7 +184,7 @@ impl Creator {
         };
         // The owner notes the shards that it lacks without a change of the cluster's record.
         check_sealed(if *passed > Epoch(0) { self.catalog.metadata() } else { local }, name, placement).await?;
-        let record = batch.add(local, name, placement, deletions, definition).await?;
+        let record = batch.add(local, name, placement, deletions, definition, *creator).await?;
         Ok(record.map_or(Outcome::Again, |record| Outcome::Created(Box::new(record))))
     }
 

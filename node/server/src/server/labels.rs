@@ -1,8 +1,9 @@
 //! Answers requests about the labels of colors.
 
-use flexlog_protocol::api::{Failure, RetentionChange};
+use flexlog_protocol::api::Failure;
 use flexlog_protocol::compaction::{Compaction, POLICY_LABEL};
 use flexlog_protocol::labels::{KEY_LIFETIME, LabelReply, LabelRequest, Labels, key_lifetime};
+use flexlog_protocol::topic::Definition;
 use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::operations::{self, LabelChange, OperationError};
 
@@ -43,8 +44,8 @@ pub(super) async fn answer_labels(
         }
         LabelRequest::Create { name, placement, labels } => {
             check_change(&Labels::new(), &labels)?;
-            let retention = RetentionChange::default();
-            Ok(reply(&creator.find_or_create(fence, &name, Some(placement), &labels, retention).await?.0))
+            let definition = Definition { labels, ..Definition::default() };
+            Ok(reply(&creator.find_or_create(fence, &name, Some(placement), definition, None).await?.0))
         }
         LabelRequest::List { after } => {
             let mut after = after.as_deref().map(color_name).transpose()?;

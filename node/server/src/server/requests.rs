@@ -3,16 +3,18 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::slice;
 use std::sync::Arc;
 
 use flexlog_admin::control::Control;
 use flexlog_protocol::api::{
-    Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, Placement, Request, RequestId, Retention,
+    Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, NewColor, Placement, Request, RequestId, Retention,
     RetentionChange, SpentTags, Status,
 };
 use flexlog_protocol::compaction::POLICY_LABEL;
-use flexlog_protocol::labels::{LabelReply, LabelRequest};
+use flexlog_protocol::labels::{self, LabelReply, LabelRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
+use flexlog_protocol::topic::Definition;
 use flexlog_protocol::transaction::producer_of_hold;
 use flexlog_protocol::{Color, Labels, SeqNum};
 use flexlog_replica::ConnId;
@@ -26,7 +28,7 @@ use super::creation::Creator;
 use super::deletion::Deleter;
 use super::driver::Driver;
 use super::fence::{ConnectionFences, Fence};
-use super::labels::answer_labels;
+use super::labels::{answer_labels, check_change};
 use super::mode::Mode;
 use super::outbox::Outbox;
 use super::position::PositionHolder;
@@ -78,6 +80,7 @@ impl Client {
 /// A request that is answered from the metadata.
 pub(super) enum MetadataRequest {
     Lookup { name: String, create: Option<Placement>, retention: RetentionChange },
+    CreateColor(Box<NewColor>),
     Colors { after: Option<String> },
     Status,
     Locate(Color),
@@ -149,6 +152,9 @@ impl Dispatcher {
                 }
                 Request::Lookup { id, name, create, retention } => {
                     self.spawn_metadata_request(client, id, MetadataRequest::Lookup { name, create, retention }).await;
+                }
+                Request::CreateColor { id, color } => {
+                    self.spawn_metadata_request(client, id, MetadataRequest::CreateColor(color)).await;
                 }
                 Request::Colors { id, after } => {
                     self.spawn_metadata_request(client, id, MetadataRequest::Colors { after }).await;
@@ -273,6 +279,7 @@ impl Dispatcher {
         match request {
             MetadataRequest::Lookup { name, create: Some(_), .. }
             | MetadataRequest::Labels(LabelRequest::Create { name, .. }) => !self.catalog.has_heard_of(name).await,
+            MetadataRequest::CreateColor(color) => !self.catalog.has_heard_of(&color.name).await,
             _ => false,
         }
     }
@@ -418,9 +425,11 @@ impl MetadataRequests {
     ) -> Result<Answer, Failure> {
         Ok(match request {
             MetadataRequest::Lookup { name, create, retention } => {
-                let (mut record, is_set) =
-                    self.creator.find_or_create(fence, &name, create, &Labels::new(), retention).await?;
-                if !is_set && !retention.is_nothing() {
+                let definition = Definition { labels: Labels::new(), retention: retention.apply(Retention::default()) };
+                let (mut record, is_new) = self.creator.find_or_create(fence, &name, create, definition, None).await?;
+                if is_new {
+                    self.retention.on_records(slice::from_ref(&record));
+                } else if !retention.is_nothing() {
                     record = self.retention.set_retention(fence, record.color, retention).await?;
                     if record.unfinished().is_some() {
                         self.control.topics.finish(record.color).await?;
@@ -428,6 +437,7 @@ impl MetadataRequests {
                 }
                 Answer::Color { id, info: self.catalog.info(record) }
             }
+            MetadataRequest::CreateColor(color) => self.create_color(fence, id, *color).await?,
             MetadataRequest::Colors { after } => {
                 Answer::Colors { id, colors: self.catalog.page(after.as_deref()).await? }
             }
@@ -444,6 +454,19 @@ impl MetadataRequests {
                 Answer::Labels { id, reply: self.answer_labels(fence, request, |_| true).await? }
             }
         })
+    }
+
+    async fn create_color(&self, fence: &Fence, id: RequestId, color: NewColor) -> Result<Answer, Failure> {
+        let NewColor { name, placement, retention, labels, creator } = color;
+        labels::check(&labels)?;
+        check_change(&Labels::new(), &labels)?;
+        let definition = Definition { labels, retention };
+        let (record, _) = self.creator.find_or_create(fence, &name, Some(placement), definition, Some(creator)).await?;
+        if record.creator() != Some(creator) {
+            return Ok(Answer::Color { id, info: self.catalog.info(record) });
+        }
+        self.retention.on_records(slice::from_ref(&record));
+        Ok(Answer::Created { id, info: self.catalog.info(record) })
     }
 
     pub(super) async fn status(&self) -> Status {

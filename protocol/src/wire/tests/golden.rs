@@ -556,6 +556,27 @@ fn stable_points_keep_their_bytes() {
 }
 
 #[test]
+fn creations_keep_their_bytes_and_are_lookups_for_a_peer_without_the_capability() {
+    let color = NewColor {
+        name: "a".into(),
+        placement: Placement { owner: None, width: 2 },
+        retention: Retention { max_age_secs: NonZeroU64::new(3), max_bytes: None },
+        labels: [("b".into(), "c".into())].into(),
+        creator: 4,
+    };
+    let requests = [Request::CreateColor { id: 1, color: Box::new(color) }];
+    let encode = |request: &Request, out: &mut BytesMut| {
+        Request::encode_for(std::slice::from_ref(request), crate::wire::Capabilities::ALL, out).unwrap();
+    };
+    check(include_str!("golden/create_color.hex"), &requests, encode, only_message);
+
+    let mut older = BytesMut::new();
+    Request::encode(&requests, &mut older).unwrap();
+    let lookup = Request::Lookup { id: 1, name: "a".into(), create: None, retention: RetentionChange::default() };
+    assert_eq!(only_message::<Request>(older), lookup);
+}
+
+#[test]
 fn lost_records_keep_their_bytes() {
     let lost = [Answer::Lost { id: 2, numbers: SeqNum::from_raw(5)..SeqNum::from_raw(7), why: "a".into() }];
     check_frames(include_str!("golden/lost.hex"), &lost);

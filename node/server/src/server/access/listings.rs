@@ -5,7 +5,7 @@ use flexlog_admin::control::Control;
 use flexlog_admin::node::NodeList;
 use flexlog_protocol::api::{Answer, Failure, RequestId, Status};
 use flexlog_protocol::compaction::POLICY_LABEL;
-use flexlog_protocol::labels::LabelRequest;
+use flexlog_protocol::labels::{LabelRequest, Labels};
 use flexlog_tree_config::access::composed;
 
 use super::Rights;
@@ -41,6 +41,16 @@ impl Rights {
             return requests.ask_metadata(fence, id, request).await;
         }
         let caller = self.caller(client);
+        // Compaction removes records.
+        let check_compaction = |name: &str, labels: &Labels| {
+            let name = composed(name);
+            if !labels.contains_key(POLICY_LABEL) || caller.may(Action::Trim, &name) {
+                return Ok(());
+            }
+            let refusal = caller.refusal(Action::Trim, Some(&name));
+            self.audit(client, &caller, Action::Trim.name(), Some(name.into()), Outcome::of(&refusal), None);
+            Err(Failure::from(refusal))
+        };
         match request {
             // Clients ask to create a color even if they only read, so that right is checked only for a missing color.
             MetadataRequest::Lookup { ref name, create: Some(_), retention } => {
@@ -58,6 +68,10 @@ impl Rights {
                     None => requests.ask_metadata(fence, id, request).await,
                 }
             }
+            MetadataRequest::CreateColor(ref color) => {
+                check_compaction(&color.name, &color.labels)?;
+                requests.ask_metadata(fence, id, request).await
+            }
             // An empty page ends the list, so pages without a visible color are skipped.
             MetadataRequest::Colors { mut after } => loop {
                 let mut answer = requests.ask_metadata(fence, id, MetadataRequest::Colors { after }).await?;
@@ -71,15 +85,8 @@ impl Rights {
                 tokio::task::yield_now().await;
             },
             MetadataRequest::Labels(request) => {
-                // Compaction removes records.
-                if let LabelRequest::Create { name, labels, .. } = &request
-                    && labels.contains_key(POLICY_LABEL)
-                    && !caller.may(Action::Trim, &composed(name))
-                {
-                    let name = composed(name);
-                    let refusal = caller.refusal(Action::Trim, Some(&name));
-                    self.audit(client, &caller, Action::Trim.name(), Some(name.into()), Outcome::of(&refusal), None);
-                    return Err(refusal.into());
+                if let LabelRequest::Create { name, labels, .. } = &request {
+                    check_compaction(name, labels)?;
                 }
                 let is_visible = |name: &str| caller.may(Action::Describe, &composed(name));
                 Ok(Answer::Labels { id, reply: requests.answer_labels(fence, request, is_visible).await? })

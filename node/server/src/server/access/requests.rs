@@ -86,6 +86,7 @@ fn detail_of(request: &Request, operation: Option<&Result<Control, Failure>>) ->
         Request::ReleaseTags { upto, .. } => Some(format!("released up to {upto}")),
         Request::Subscribe { from, .. } => Some(format!("subscribed from {from}")),
         Request::Lookup { retention, .. } if !retention.is_nothing() => Some("retention".to_owned()),
+        Request::CreateColor { color, .. } if !color.retention.is_unlimited() => Some("retention".to_owned()),
         _ => None,
     }
 }
