@@ -190,7 +190,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[expect(clippy::print_stderr, reason = "this is where the program speaks to people")]
 fn main() -> ExitCode {
-    let _ = rustix::thread::disable_transparent_huge_pages(false);
+    flexlog_node::huge_pages::allow_outside_heap();
     let result = match Cli::parse().what {
         What::Storage(args) => storage::run(&args),
         What::Api(args) => api::run(&args),

@@ -6,8 +6,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // The allocator turns huge pages off for the whole process, but a DAX device cannot be mapped without them.
-    let _ = rustix::thread::disable_transparent_huge_pages(false);
+    flexlog_node::huge_pages::allow_outside_heap();
     // A panic may leave inconsistent state, which the runtime's other tasks would go on serving.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -6,14 +6,13 @@ use clap::Args;
 use flexlog_cache::site::DEFAULT_NAME;
 use flexlog_client::{Client, ConnectError};
 use flexlog_service::connect::{
-    CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, ignore_blank_credential, parse_token, wait_for_log,
+    CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, parse_token, wait_for_log,
 };
 
 use crate::Outcome;
 
 /// The options of [`CredentialArgs`], with a file for each log.
 #[derive(Args, Clone)]
-#[command(mut_args(ignore_blank_credential))]
 pub(crate) struct ConnectArgs {
     #[command(flatten)]
     own: ClusterArgs,
@@ -62,7 +61,7 @@ impl ConnectArgs {
             ca,
             cert_name: self.cert_name.clone(),
         };
-        Ok(credentials.anonymous_if_blank().builder(CONNECT_TIMEOUT)?.connect(address).await?)
+        Ok(credentials.builder(CONNECT_TIMEOUT)?.connect(address).await?)
     }
 
     pub(crate) async fn connect(&self) -> Outcome<Client> {

@@ -16,6 +16,7 @@ use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteError, admin};
 use flexlog_cache::{Site, SiteConfig, Stop, Txn, Value};
 use flexlog_client::Client;
 use flexlog_server::embedded::Embedded;
+use flexlog_service::exposure::ExposureArgs;
 use flexlog_service::http::server::{self, Config};
 use flexlog_service::lifecycle;
 
@@ -68,6 +69,8 @@ pub(crate) struct DemoArgs {
     /// Where the page is served.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8490")]
     listen: String,
+    #[command(flatten)]
+    exposure: ExposureArgs,
     /// The minimum number of sites.
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=8))]
     sites: u8,
@@ -100,6 +103,7 @@ fn checkout(tx: &mut Txn<'_, '_>, list: Value) -> Result<Value, Stop> {
 }
 
 pub(crate) async fn run(args: DemoArgs) -> Outcome {
+    args.exposure.check(&args.listen, "get a token for all of the demo's objects", None)?;
     lifecycle::raise_open_file_limit();
     let listener = server::bind(&args.listen).await?;
     let address = listener.local_addr()?;

@@ -23,7 +23,7 @@ use super::metrics::Metrics;
 
 pub(super) const PATH: &str = "/cache";
 
-/// Accepts every host and origin: pages of other origins use a site, and authenticate with a token, not a cookie.
+/// Accepts every origin: pages of other origins use a site, and authenticate with a token, not a cookie.
 pub(super) fn default_config() -> Config {
     Config {
         connections: SiteConfig::DEFAULT_CONNECTIONS,

@@ -16,6 +16,7 @@ const UNSAFE_CODE: &[&str] = &[
     "client/tests/quick/lifetime.rs",
     "edge/fn/src/host.rs",
     "edge/node/src/wasm/compiler.rs",
+    "node/src/huge_pages.rs",
     "node/tests/long/serve/instances/guest.rs",
     "protocol/src/checksum.rs",
     "protocol/src/net/presence.rs",

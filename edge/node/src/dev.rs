@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use flexlog_client::Client;
 use flexlog_server::embedded::Embedded;
+use flexlog_service::exposure::ExposureArgs;
 
 use crate::admin::deploy::{CallerArgs, ModuleFile};
 use crate::edge::{self, Primaries, RunningEdge};
@@ -36,6 +37,8 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "ADDR", default_value = net::PRIMARY)]
     primary: String,
     #[command(flatten)]
+    exposure: ExposureArgs,
+    #[command(flatten)]
     callers: CallerArgs,
     #[command(flatten)]
     edge: edge::Options,
@@ -47,6 +50,8 @@ pub(crate) struct DevArgs {
 }
 
 pub(crate) async fn run(mut args: DevArgs) -> Result {
+    args.exposure.check(&args.primary, primary::RISK, None)?;
+    args.exposure.check(&args.listen.to_string(), edge::RISK, None)?;
     let watcher = FileWatcher::new(&args.file);
     let allow_pause = args.edge.runs.allow_pause;
     let module = ModuleFile::read(&args.file, &args.callers, allow_pause).await?;

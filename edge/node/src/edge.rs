@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
+use flexlog_service::exposure::ExposureArgs;
 use flexlog_service::http::options::ListenerArgs;
 use flexlog_service::http::server::{self, Handler, Server};
 
@@ -28,6 +29,9 @@ use crate::net::{self, CertArgs};
 use crate::wasm::{Compiler, Engine, RunArgs};
 use crate::{Result, announce_ready, shutdown_signal};
 
+/// What a stranger may do at an edge.
+pub(crate) const RISK: &str = "call the functions of all domains";
+
 #[derive(Args)]
 pub(crate) struct EdgeArgs {
     #[command(flatten)]
@@ -35,6 +39,8 @@ pub(crate) struct EdgeArgs {
     /// Where users call functions.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
     listen: String,
+    #[command(flatten)]
+    exposure: ExposureArgs,
     #[command(flatten)]
     options: Options,
     /// Serve /metrics, /health and /ready at this address.
@@ -109,7 +115,10 @@ pub(crate) struct RunningEdge {
 
 impl RunningEdge {
     pub(crate) async fn start(listen: &str, primaries: Primaries, node: Arc<Node>) -> Result<Self> {
-        let config = node.options.listener.apply(http::default_config())?;
+        let mut config = node.options.listener.apply(http::default_config())?;
+        if config.policy.hosts.is_none() {
+            config.known_hosts = Some(node.router.clone());
+        }
         let listener = server::bind(listen).await?;
         let domains = Domains::start(Primaries { rtt: node.options.rtt, ..primaries }, node.clone());
         let frontend = Arc::new(Frontend { node, domains, is_stopping: AtomicBool::new(false) });
@@ -138,6 +147,10 @@ impl RunningEdge {
 }
 
 pub(crate) async fn run(args: EdgeArgs) -> Result {
+    // An edge exists to serve strangers, and its functions authenticate them. A certificate enrolls it for that.
+    if !args.primaries.certs.is_given() {
+        args.exposure.check(&args.listen, RISK, Some("--certs to enroll it as a public edge"))?;
+    }
     let stopped = shutdown_signal()?;
     let primaries = args.primaries.load("edge")?;
     let metrics = Metrics::start(args.metrics.as_deref()).await?;

@@ -178,6 +178,10 @@ pub(crate) struct CertArgs {
 }
 
 impl CertArgs {
+    pub(crate) fn is_given(&self) -> bool {
+        self.certs.is_some()
+    }
+
     pub(crate) fn load(&self, default_name: &str) -> Result<Transport> {
         let load = |folder: &PathBuf| Credentials::load(folder, self.name.as_deref().unwrap_or(default_name));
         Ok(Transport(self.certs.as_ref().map(load).transpose()?))

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use clap::Args;
 use flexlog_client::{Client, ConnectError};
-use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, ignore_blank_credential, wait_for_log};
+use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, wait_for_log};
+use flexlog_service::exposure::ExposureArgs;
 use flexlog_service::http::server;
 use tokio::sync::Semaphore;
 
@@ -27,6 +28,8 @@ use crate::wasm::{Compiler, Engine, RunArgs};
 use crate::{Result, announce_ready, shutdown_signal};
 
 const MAX_CONNECTIONS: usize = 16_384;
+/// What a stranger may do at a primary without certificates.
+pub(crate) const RISK: &str = "read, write and deploy all domains";
 const MAX_EXPORTS: usize = 8;
 /// The timeout of a request to the log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,6 +47,8 @@ pub(crate) struct PrimaryArgs {
     listen: String,
     #[command(flatten)]
     certs: CertArgs,
+    #[command(flatten)]
+    exposure: ExposureArgs,
     #[command(flatten)]
     options: Options,
     #[command(flatten)]
@@ -77,10 +82,7 @@ pub(crate) struct Options {
 #[derive(Args)]
 #[command(
     mut_arg("cluster_certs", |arg| arg.long("log-certs")),
-    mut_arg("cert_name", |arg| arg.long("log-as")),
-    // An empty token is accepted here, and means an anonymous client.
-    mut_arg("token", |arg| arg.value_parser(clap::value_parser!(String))),
-    mut_args(ignore_blank_credential)
+    mut_arg("cert_name", |arg| arg.long("log-as"))
 )]
 struct ConnectArgs {
     #[command(flatten)]
@@ -95,7 +97,6 @@ impl ConnectArgs {
         // Here a token file takes precedence even over the flag.
         let mut credentials = self.credentials.clone();
         credentials.token.take_if(|_| credentials.token_file.is_some());
-        let credentials = credentials.anonymous_if_blank();
         let attempt = || async {
             let builder =
                 credentials.builder(CONNECT_TIMEOUT)?.append_timeout(LOG_TIMEOUT).request_timeout(LOG_TIMEOUT);
@@ -161,9 +162,6 @@ impl RunningPrimary {
         if bound.ip().is_unspecified() && options.advertise.is_none() {
             return Err(format!("edges cannot be sent to {bound}: give this machine's address with --advertise").into());
         }
-        if !bound.ip().is_loopback() && transport.0.is_none() {
-            tracing::warn!("{bound} is open: everybody who reaches it may read, write and deploy. Give --certs");
-        }
         let address = options.advertise.clone().unwrap_or_else(|| bound.to_string());
         let exports = Semaphore::new(MAX_EXPORTS);
         let is_stopping = AtomicBool::new(false);
@@ -222,6 +220,9 @@ async fn accept(listener: Listener, registry: Arc<Registry>, connections: Arc<Se
 }
 
 pub(crate) async fn run(args: PrimaryArgs) -> Result {
+    if !args.certs.is_given() {
+        args.exposure.check(&args.listen, RISK, Some("--certs to require certificates"))?;
+    }
     let mut stopped = std::pin::pin!(shutdown_signal()?);
     let transport = args.certs.load("primary")?;
     let metrics = Metrics::start(args.metrics.as_deref()).await?;

@@ -6,6 +6,7 @@ use clap::Args;
 use flexlog_client::ConnectError;
 use flexlog_functions::Worker;
 use flexlog_service::connect::{CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, parse_addresses, wait_for_log};
+use flexlog_service::exposure::ExposureArgs;
 use flexlog_text::amount;
 
 use crate::Outcome;
@@ -16,6 +17,8 @@ pub(crate) struct AccessArgs {
     /// tokens [default: --cluster, else FLEXLOG_CLUSTER].
     #[arg(long, value_name = "CLUSTER", value_parser = parse_addresses)]
     auth: Option<Option<String>>,
+    #[command(flatten)]
+    exposure: ExposureArgs,
     /// Export a span for each call to this OpenTelemetry collector by OTLP/HTTP, such as http://127.0.0.1:4318.
     #[arg(long, value_name = "URL")]
     otlp: Option<String>,
@@ -52,6 +55,9 @@ impl AccessArgs {
             // A refusal shows that the cluster is up, too. The worker's start reports it if it matters.
             _ = wait_for_log(|| builder.clone().connect(&addresses), ConnectError::is_retryable).await;
             worker = worker.require_tokens(builder, &addresses);
+        }
+        if self.exposure.is_open() {
+            worker = worker.open_access();
         }
         if let Some(url) = &self.otlp {
             worker = worker.export_traces(url);

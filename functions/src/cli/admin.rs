@@ -7,6 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use flexlog_service::connect::{CONNECT_TIMEOUT, parse_token};
 use flexlog_service::http::client::{self, error_chain};
+use flexlog_service::variables;
 use flexlog_text::encoding::read_secret;
 use http_body_util::{BodyExt, Full};
 use serde_json::Value;
@@ -42,9 +43,11 @@ fn read_token(file: &Path) -> Outcome<String> {
 
 /// These variables are often set for the log, and `--worker` may name a server that must not see its token.
 fn token_from_environment() -> Outcome<Option<String>> {
-    let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
-    let from_file = variable("FLEXLOG_TOKEN_FILE").map(|file| read_token(file.as_ref())).transpose()?;
-    Ok(from_file.or_else(|| variable("FLEXLOG_TOKEN")))
+    match (variables::credential("FLEXLOG_TOKEN_FILE"), variables::credential("FLEXLOG_TOKEN")) {
+        (Ok(Some(file)), _) => read_token(file.as_ref()).map(Some),
+        (_, Ok(Some(token))) => Ok(Some(token)),
+        (file, token) => Ok(file.and(token)?),
+    }
 }
 
 fn asks_for_token(response: &Response<Bytes>) -> bool {

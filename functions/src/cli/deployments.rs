@@ -171,8 +171,6 @@ impl HandlerArgs {
             let unreadable = |why| format!("cannot read {}: {why}. Correct --signing-key-file", file.display());
             return read_secret(file).map(Some).map_err(unreadable);
         }
-        let Some(key) = std::env::var_os(KEY_VARIABLE) else { return Ok(None) };
-        let key = key.into_string().map_err(|_| format!("{KEY_VARIABLE} is not UTF-8: use a text as the key"))?;
-        Ok(Some(key).filter(|key| !key.trim().is_empty()))
+        flexlog_service::variables::credential(KEY_VARIABLE)
     }
 }

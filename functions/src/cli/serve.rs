@@ -1,13 +1,13 @@
 //! `flexlog-functions serve`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::error::ErrorKind;
 use flexlog_client::{Client, ClientBuilder, ColorError, ConnectError};
 use flexlog_functions::Worker;
 use flexlog_service::connect::{
-    CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, ignore_blank_credential, parse_addresses, wait_for_log,
+    CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, parse_addresses, wait_for_log,
 };
 use flexlog_service::http::options::ListenerArgs;
 use flexlog_service::lifecycle;
@@ -25,8 +25,7 @@ const DEFAULT_DATA: &str = "functions-data";
         "Accept requests from browsers only for pages of this origin or the server's own. May be repeated [default: any \
          origin, except for POSTs that need no CORS preflight]"
     )),
-    mut_arg("connections", |arg| arg.help("The maximum number of open connections [default: 7/8 of `ulimit -Hn`]")),
-    mut_args(ignore_blank_credential)
+    mut_arg("connections", |arg| arg.help("The maximum number of open connections [default: 7/8 of `ulimit -Hn`]"))
 )]
 pub(crate) struct Serve {
     #[command(flatten)]
@@ -41,10 +40,11 @@ pub(crate) struct Serve {
     admin: Option<String>,
     #[command(flatten)]
     listener: ListenerArgs,
-    /// The folder of the log and the store, if this is the only worker [default: functions-data].
+    /// The folder of the log and the store, if this is the only worker [default without a cluster:
+    /// functions-data].
     #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
     data: Option<PathBuf>,
-    /// The cluster that holds the log of several workers: HOST:PORT, or several with commas [default with --store:
+    /// The cluster that holds the log of several workers: HOST:PORT, or several with commas [default without --data:
     /// FLEXLOG_CLUSTER].
     #[arg(long, value_name = "ADDRESS", value_parser = parse_addresses)]
     cluster: Option<String>,
@@ -65,6 +65,10 @@ pub(crate) struct Serve {
     application: String,
     #[command(flatten)]
     log: LogArgs,
+}
+
+fn has_local_log() -> bool {
+    Path::new(DEFAULT_DATA).read_dir().is_ok_and(|mut entries| entries.next().is_some())
 }
 
 impl Serve {
@@ -96,14 +100,21 @@ impl Serve {
         Ok(worker.serve_until(&self.listen, ready, stopped).await?)
     }
 
-    /// The variable is read here and not by clap: it is often set for `flexlog`, and must not affect a local worker.
-    fn cluster(&self) -> String {
-        let variable = || parse_addresses(&std::env::var(CLUSTER_VARIABLE).ok()?).ok();
-        self.cluster.clone().or_else(variable).unwrap_or_else(|| {
-            let message =
-                format!("a shared store needs a cluster: give HOST:PORT in --cluster or {CLUSTER_VARIABLE}\n");
-            clap::Error::raw(ErrorKind::MissingRequiredArgument, message).exit()
-        })
+    /// The variable is read here and not by clap, since `--data` overrides it but conflicts with the option.
+    fn cluster(&self) -> Outcome<Option<String>> {
+        if self.cluster.is_some() {
+            return Ok(self.cluster.clone());
+        }
+        let Some(value) = std::env::var_os(CLUSTER_VARIABLE) else { return Ok(None) };
+        let value = value.to_string_lossy();
+        if value.trim().is_empty() {
+            return Err(format!(
+                "{CLUSTER_VARIABLE} is blank, and without it each worker would keep a log of its own: give it a value, \
+                 or pass --cluster or --data"
+            )
+            .into());
+        }
+        Ok(Some(parse_addresses(&value).map_err(|why| format!("{CLUSTER_VARIABLE} is invalid: {why}"))?))
     }
 
     /// Waits while the log is unreachable. Refused credentials fail at once.
@@ -116,30 +127,29 @@ impl Serve {
     }
 
     async fn worker(&self) -> Outcome<Worker> {
-        let store = match (&self.data, &self.store) {
-            (Some(folder), _) => return Ok(Worker::local(folder)),
-            (None, None) if self.cluster.is_some() => {
-                let client = self.connect(&self.credentials.builder(CONNECT_TIMEOUT)?, &self.cluster()).await?;
-                return Ok(Worker::cluster(client, &self.application, &self.cache));
+        if let Some(folder) = &self.data {
+            return Ok(Worker::local(folder));
+        }
+        match (self.cluster()?, &self.store) {
+            (None, None) => Ok(Worker::local(DEFAULT_DATA)),
+            (None, Some(_)) => {
+                let message =
+                    format!("a shared store needs a cluster: give HOST:PORT in --cluster or {CLUSTER_VARIABLE}\n");
+                clap::Error::raw(ErrorKind::MissingRequiredArgument, message).exit()
             }
-            (None, None) => {
-                if std::env::var_os(CLUSTER_VARIABLE).is_some_and(|value| !value.is_empty()) {
-                    // It is blank, since the option has no value.
-                    if std::env::var_os("FLEXLOG_STORE").is_some() {
-                        return Err("FLEXLOG_STORE is blank, so this worker would keep a local log, without the \
-                                    cluster's rights: give it a value, or pass --cluster or --data"
-                            .into());
-                    }
-                    tracing::warn!(
-                        "this worker keeps its own log in ./{DEFAULT_DATA}, although {CLUSTER_VARIABLE} is set: give \
-                         --store or --cluster to use that cluster's log, or --data to confirm a local one"
-                    );
-                }
-                return Ok(Worker::local(DEFAULT_DATA));
+            (Some(cluster), None) if self.cluster.is_none() && has_local_log() => Err(format!(
+                "{CLUSTER_VARIABLE} is set, but ./{DEFAULT_DATA} holds a local log, whose calls and state the cluster \
+                 lacks: pass --data {DEFAULT_DATA} to continue with it, or --cluster {cluster} to leave it behind"
+            )
+            .into()),
+            (Some(cluster), None) => {
+                let client = self.connect(&self.credentials.builder(CONNECT_TIMEOUT)?, &cluster).await?;
+                Ok(Worker::cluster(client, &self.application, &self.cache))
             }
-            (None, Some(store)) => store,
-        };
-        self.cluster_worker(self.cluster(), self.credentials.builder(CONNECT_TIMEOUT)?, store).await
+            (Some(cluster), Some(store)) => {
+                self.cluster_worker(cluster, self.credentials.builder(CONNECT_TIMEOUT)?, store).await
+            }
+        }
     }
 
     #[cfg_attr(not(any(feature = "postgres", feature = "valkey")), expect(unused_variables, reason = "no store"))]

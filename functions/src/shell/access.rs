@@ -13,6 +13,7 @@
 
 mod tokens;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
@@ -21,7 +22,8 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use flexlog_client::ClientBuilder;
-use flexlog_service::http::origin::Policy;
+use flexlog_protocol::exposure::Unprotected;
+use flexlog_service::http::origin::{Policy, is_on_loopback};
 
 use self::tokens::{Principal, Tokens};
 use super::functions::Functions;
@@ -33,14 +35,39 @@ use crate::{Error, Id, Worker};
 pub(super) struct Options {
     /// How to connect to the cluster that checks tokens, and its addresses.
     cluster: Option<(ClientBuilder, String)>,
+    is_open: bool,
+}
+
+const UNPROTECTED: Unprotected<'static> = Unprotected {
+    risk: "use this worker's routes",
+    protect: Some("--auth (`Worker::require_tokens`) to require tokens"),
+    open: "--access open (`Worker::open_access`)",
+};
+
+impl Options {
+    /// Checks that the worker may listen at this address.
+    pub fn check_address(&self, address: &str) -> Result<(), Error> {
+        if self.cluster.is_none()
+            && let Some(warning) = UNPROTECTED.check(address, self.is_open).map_err(Error::Failed)?
+        {
+            tracing::warn!("{warning}");
+        }
+        Ok(())
+    }
 }
 
 impl Worker {
-    /// Adds a host name under which the worker is reached, as `serve --http-host` does. Without tokens, browsers get
-    /// the admin routes on loopback only under such names, `localhost` and IP addresses. Once a name is given,
-    /// [`Worker::serve`] refuses all requests for others.
+    /// Adds a host name under which the worker is reached, as `serve --http-host` does. On loopback, and
+    /// elsewhere once a name is given, requests for other names than these, `localhost` and IP addresses are refused.
     pub fn http_host(mut self, name: &str) -> Self {
         self.http_config().policy.hosts.get_or_insert_default().push(name.to_owned());
+        self
+    }
+
+    /// Lets a worker that requires no tokens serve beyond loopback, as `serve --access open` does. Everybody who
+    /// reaches it may then call its functions, unless a proxy or the program's own middleware checks callers.
+    pub fn open_access(mut self) -> Self {
+        self.access.is_open = true;
         self
     }
 
@@ -60,15 +87,17 @@ impl Worker {
 pub(super) struct Access {
     /// `None`: every request is allowed.
     tokens: Option<Tokens>,
+    is_open: bool,
 }
 
 impl Access {
     pub async fn start(options: Options) -> Result<Self, Error> {
-        let Some((builder, addresses)) = options.cluster else { return Ok(Self { tokens: None }) };
+        let Options { cluster, is_open } = options;
+        let Some((builder, addresses)) = cluster else { return Ok(Self { tokens: None, is_open }) };
         let tokens = Tokens::new(builder, addresses);
         // Fails now if no request could be checked later.
         tokens.principal("").await.map_err(Error::of)?;
-        Ok(Self { tokens: Some(tokens) })
+        Ok(Self { tokens: Some(tokens), is_open })
     }
 
     pub fn requires_tokens(&self) -> bool {
@@ -102,36 +131,34 @@ impl Action {
 pub(super) struct Caller {
     /// `None`: the worker requires no tokens.
     principal: Option<Arc<Principal>>,
-    /// See [`is_rebound`].
-    is_rebound: bool,
 }
 
-/// Marks the requests to a listener on loopback.
-#[derive(Clone)]
-pub(super) struct OnLoopback;
+/// Marks the requests to [`Functions::serve`] with its address. That server also has the program's own routes, so the
+/// worker's routes apply the rules for listeners themselves.
+#[derive(Clone, Copy)]
+pub(super) struct ServedAt(pub SocketAddr);
 
-/// Whether a browser has reached a listener on loopback under an unknown name, as it does after DNS rebinding.
-fn is_rebound(request: &Parts, policy: &Policy) -> bool {
-    let has = |name: &str| request.headers.contains_key(name);
-    // A GET of the page's own origin over plain HTTP has neither `Origin` nor `Sec-Fetch-Site`.
-    let is_mozilla =
-        request.headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
-    let is_browser = has("origin") || has("sec-fetch-site") || is_mozilla && has("accept-language");
-    if !is_browser || request.extensions.get::<OnLoopback>().is_none() {
-        return false;
+fn check_listener(request: &Parts, functions: &Functions) -> Result<(), Refusal> {
+    let Some(&ServedAt(address)) = request.extensions.get() else { return Ok(()) };
+    let is_loopback = is_on_loopback(address);
+    if !is_loopback && !functions.access.requires_tokens() && !functions.access.is_open {
+        return Err(Refusal::new(StatusCode::FORBIDDEN, UNPROTECTED.refusal(&address.to_string())));
     }
-    Policy { hosts: Some(policy.hosts.clone().unwrap_or_default()), origins: None }.check(request).is_err()
+    let policy = Policy { hosts: functions.http.policy.hosts.clone(), origins: None }.for_listener(is_loopback, false);
+    policy.check(request).map_err(|_| {
+        let why = "unknown host: use localhost or an IP address, or allow the name with `Worker::http_host`";
+        Refusal::new(StatusCode::FORBIDDEN, why)
+    })
 }
 
 impl FromRequestParts<Functions> for Caller {
     type Rejection = Refusal;
 
     async fn from_request_parts(request: &mut Parts, functions: &Functions) -> Result<Self, Refusal> {
+        check_listener(request, functions)?;
         check_origin(request, &functions.http.policy)?;
-        let Some(tokens) = &functions.access.tokens else {
-            return Ok(Self { principal: None, is_rebound: is_rebound(request, &functions.http.policy) });
-        };
-        Ok(Self { principal: Some(tokens.principal(&token(&request.headers)?).await?), is_rebound: false })
+        let Some(tokens) = &functions.access.tokens else { return Ok(Self { principal: None }) };
+        Ok(Self { principal: Some(tokens.principal(&token(&request.headers)?).await?) })
     }
 }
 
@@ -153,11 +180,6 @@ impl Caller {
     }
 
     pub fn require_admin(&self, functions: &Functions, method: &Method) -> Result<(), Refusal> {
-        if self.is_rebound {
-            let why = "a browser asked for the admin routes under an unknown host name: use localhost or an address, \
-                       allow the name with `serve --http-host NAME` or `Worker::http_host`, or require tokens";
-            return Err(Refusal::new(StatusCode::FORBIDDEN, why));
-        }
         let roles: &[_] = if method.is_safe() { &["read", "append"] } else { &["append"] };
         self.require(roles, &format!("{}/admin/", functions.application))
     }

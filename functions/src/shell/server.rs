@@ -15,7 +15,7 @@ use futures::FutureExt;
 use tokio::net::TcpListener;
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::access::OnLoopback;
+use super::access::ServedAt;
 use super::functions::Functions;
 use super::http::waiting::BlockerCache;
 use super::http::{call_route, not_allowed};
@@ -77,7 +77,7 @@ impl Worker {
     }
 }
 
-/// Accepts every host and origin, since workers run behind proxies. The routes refuse forged requests themselves.
+/// Accepts every origin, since workers run behind proxies. The routes refuse forged requests themselves.
 pub(super) fn default_config() -> Config {
     Config {
         // A caller holds a connection while it waits for a result, which may take months.
@@ -106,11 +106,6 @@ pub(super) async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), E
     Ok((listener, address))
 }
 
-fn mark_loopback(listener: &TcpListener, routes: Router) -> Router {
-    let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
-    if is_loopback { routes.layer(Extension(OnLoopback)) } else { routes }
-}
-
 impl Functions {
     /// Prepares this worker for its exit. It refuses new calls, lets running effects finish and journals their results,
     /// for at most [`Worker::drain_timeout`], and hands its calls to the other workers or to its next start. Clients
@@ -130,6 +125,9 @@ impl Functions {
 
     /// Serves a program's own routes with [`axum::serve()`]. Unfinished calls continue after the next start.
     ///
+    /// The worker's routes among them refuse [unknown hosts](Worker::http_host), and beyond loopback need
+    /// [`Worker::require_tokens`] or [`Worker::open_access`]. The program protects its own routes itself.
+    ///
     /// At Ctrl-C it returns at once, and the worker stays usable: call [`Functions::drain`] before the program exits.
     /// At SIGTERM it drains and then returns, unless the program handles that signal itself.
     ///
@@ -144,7 +142,7 @@ impl Functions {
     /// # Errors
     /// The worker has stopped.
     pub async fn serve_on(&self, listener: TcpListener, routes: Router) -> Result<(), Error> {
-        let routes = mark_loopback(&listener, routes);
+        let routes = routes.layer(Extension(ServedAt(listener.local_addr().map_err(Error::of)?)));
         // A failure only adds latency.
         let listener = listener.tap_io(|stream| _ = stream.set_nodelay(true));
         let (shut_down, shutdown) = tokio::sync::oneshot::channel::<()>();
@@ -170,7 +168,6 @@ impl Functions {
         routes: Router,
         stopped: impl Future<Output = ()>,
     ) -> Result<(), Error> {
-        let routes = mark_loopback(&listener, routes);
         let mut result = Ok(());
         let drained = async {
             tokio::select! {

@@ -273,7 +273,8 @@ impl Worker {
     /// running.
     ///
     /// # Errors
-    /// As [`Worker::start`] and [`Functions::serve`].
+    /// As [`Worker::start`] and [`Functions::serve`]. An address beyond loopback needs [`Worker::require_tokens`] or
+    /// [`Worker::open_access`].
     pub async fn serve(self, address: &str) -> Result<(), Error> {
         self.serve_and(address, |_| {}).await
     }
@@ -296,6 +297,10 @@ impl Worker {
         ready: impl FnOnce(SocketAddr),
         stopped: impl Future<Output = ()>,
     ) -> Result<(), Error> {
+        self.access.check_address(address)?;
+        if let Some(admin) = &self.admin {
+            self.access.check_address(admin)?;
+        }
         let (listener, address) = listen(address).await?;
         let admin = OptionFuture::from(self.admin.take().as_deref().map(listen)).await.transpose()?;
         let stopped = stopped.shared();

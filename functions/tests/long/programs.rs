@@ -116,20 +116,54 @@ fn a_worker_takes_its_token_from_a_flag_a_file_or_a_variable() {
     accepts_a_call(here, &format!("{serve} --token-file token"));
     accepts_a_call(here, &format!("FLEXLOG_TOKEN={token} {serve}"));
     accepts_a_call(here, &format!("FLEXLOG_TOKEN_FILE=token FLEXLOG_CLUSTER={} {without_cluster}", log.address));
-    // Without a store the variable does not apply.
-    accepts_a_call(here, &format!("FLEXLOG_CLUSTER={} {SERVE}", log.address));
 }
 
 #[test]
-fn a_worker_warns_if_it_falls_back_to_a_local_log_although_a_cluster_is_set() {
+fn a_worker_uses_the_cluster_of_the_variable_unless_it_has_a_local_log() {
     let folder = folder();
-    let warns = |line: String| {
-        let line = format!("{line} --function greet=http://127.0.0.1:1/greet");
-        Running::start(folder.path(), &line).unwrap().stop(Signal::TERM).contains("give --store")
-    };
-    assert!(warns(format!("FLEXLOG_CLUSTER=127.0.0.1:1 {SERVE}")));
-    assert!(!warns(format!("FLEXLOG_CLUSTER=127.0.0.1:1 {SERVE} --data data")));
-    assert!(!warns(SERVE.to_owned()));
+    let here = folder.path();
+    let log = Running::start(here, UP).unwrap();
+    let serve = format!("FLEXLOG_CLUSTER={} {SERVE}", log.address);
+    accepts_a_call(here, &serve);
+    run(here, &format!("flexlog info functions --cluster {}", log.address));
+    assert!(!here.join("functions-data").exists());
+
+    accepts_a_call(here, SERVE);
+    let error = Running::start(here, &serve).err().unwrap();
+    assert!(error.contains("--data functions-data"), "{error}");
+    accepts_a_call(here, &format!("{serve} --data functions-data"));
+    accepts_a_call(here, &format!("{serve} --cluster {}", log.address));
+}
+
+#[test]
+fn the_layers_need_credentials_or_open_access_beyond_loopback() {
+    // The system takes this name for 127.0.0.1, but the programs do not. So nothing leaves the machine.
+    const BEYOND: &str = "127.1:0";
+    let folder = folder();
+    let here = folder.path();
+    let log = Running::start(here, UP).unwrap();
+    run(here, "flexlog cert init --dir certs");
+    run(here, "flexlog cert issue primary edge --dir certs");
+    let auth = format!("--auth {}", log.address);
+    let primary = format!("flexlog-edge primary --listen {BEYOND} --cluster {}", log.address);
+    let lines = [
+        (format!("flexlog-functions serve --listen {BEYOND}"), Some(auth.as_str())),
+        (format!("{SERVE} --admin {BEYOND}"), Some(auth.as_str())),
+        (primary, Some("--certs certs")),
+        (format!("flexlog-edge edge --listen {BEYOND} --primary 127.0.0.1:1"), Some("--certs certs")),
+        (format!("flexlog-cache-site demo --sites 1 --listen {BEYOND}"), None),
+    ];
+    for (line, _) in &lines {
+        let error = Running::start(here, line).err().unwrap();
+        assert!(error.contains("is beyond loopback") && error.contains("--access open"), "{line}: {error}");
+        let warnings = Running::start(here, &format!("{line} --access open")).unwrap().stop(Signal::TERM);
+        assert!(warnings.contains("is open"), "{line}: {warnings}");
+    }
+    enable_rights(here, &format!("--cluster {}", log.address));
+    for (line, credentials) in lines {
+        let Some(credentials) = credentials else { continue };
+        Running::start(here, &format!("FLEXLOG_TOKEN_FILE=admin {line} {credentials}")).unwrap().stop(Signal::TERM);
+    }
 }
 
 #[test]
@@ -182,7 +216,7 @@ fn all_four_programs_obey_the_log_variables_and_end_with_0_on_both_signals() {
 }
 
 #[test]
-fn the_layers_bound_their_connections_and_check_hosts_and_origins_only_on_request() {
+fn the_layers_bound_their_connections_and_check_hosts_and_on_request_origins() {
     let folder = folder();
     let here = folder.path();
     let (_log, layers) = layers(here);
@@ -192,9 +226,10 @@ fn the_layers_bound_their_connections_and_check_hosts_and_origins_only_on_reques
         let [mut oldest, _second] = [server.connect(), server.connect()];
         // An edge closes new connections until an old one has been idle for a second.
         let is_served = |response: io::Result<String>| response.is_ok_and(|text| text.starts_with("HTTP/1.1 40"));
-        until("a third connection is served", || is_served(try_ask(server.connect(), "GET /a", &foreign.concat())));
+        until("a third connection is served", || is_served(try_ask(server.connect(), "GET /a", foreign[1])));
         assert_eq!(oldest.read(&mut [0]).unwrap(), 0, "{line}: the third connection evicts the first");
-        assert!(!server.ask("GET /a", &foreign.concat()).starts_with("HTTP/1.1 403"), "{line}");
+        assert!(!server.ask("GET /a", foreign[1]).starts_with("HTTP/1.1 403"), "{line}");
+        assert!(server.ask("GET /a", foreign[0]).contains("--http-host"), "{line}");
         assert!(server.stop(Signal::TERM).contains("limit of connections"), "{line}");
 
         let strict = format!("{line} --http-host app.example --http-origin https://app.example");
@@ -231,18 +266,26 @@ fn all_four_programs_notify_systemd() {
 }
 
 #[test]
-fn the_layers_ignore_blank_credentials() {
+fn the_layers_refuse_a_blank_token_file() {
     let folder = folder();
     let here = folder.path();
-    let (log, [worker, site, _]) = layers(here);
+    let (log, [_, site, _]) = layers(here);
     let primary = format!("flexlog-edge primary --listen 127.0.0.1:0 --cluster {}", log.address);
-    for line in [&worker, &site, &primary] {
-        let blank = "FLEXLOG_TOKEN= FLEXLOG_TOKEN_FILE= FLEXLOG_CA= FLEXLOG_CERTS=";
-        Running::start(here, &format!("{blank} {line}")).unwrap().stop(Signal::TERM);
-    }
     fs::write(here.join("blank"), "\n").unwrap();
-    for line in [format!("{site} --token-file blank"), format!("{primary} --token-file blank")] {
-        Running::start(here, &line).unwrap().stop(Signal::TERM);
+    for line in [site, primary, format!("{SERVE} --cluster {}", log.address)] {
+        let error = Running::start(here, &format!("{line} --token-file blank")).err().unwrap();
+        assert!(error.contains("it is empty"), "{line}: {error}");
+    }
+}
+
+#[test]
+fn the_layers_close_idle_connections_after_the_chosen_time() {
+    let folder = folder();
+    let here = folder.path();
+    let (_log, layers) = layers(here);
+    for line in layers {
+        let server = Running::start(here, &format!("{line} --http-idle-timeout 1s")).unwrap();
+        assert_eq!(server.connect().read(&mut [0]).unwrap(), 0, "{line}");
     }
 }
 
@@ -337,25 +380,6 @@ async fn every_worker_serves_a_deployment() {
     }
     run(here, &format!("flexlog-functions --worker {} undeploy 1", later.address));
     until("no worker serves it", || !second.ask("GET /openapi.json", "").contains("\"/run\""));
-}
-
-#[test]
-fn a_browser_gets_the_admin_routes_on_loopback_only_under_a_known_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let program = "Host: other.example\r\n";
-    let post = format!("{program}Origin: http://other.example\r\n");
-    let get = format!("{program}User-Agent: Mozilla/5.0\r\nAccept-Language: en\r\n");
-    let worker = Running::start(folder.path(), SERVE).unwrap();
-    for headers in [&post, &get] {
-        let response = worker.ask("GET /_/calls", headers);
-        assert!(response.starts_with("HTTP/1.1 403") && response.contains("--http-host"), "{response}");
-    }
-    for headers in [program, "Host: localhost\r\nOrigin: http://localhost\r\n"] {
-        assert!(worker.ask("GET /_/calls", headers).starts_with("HTTP/1.1 200"), "{headers}");
-    }
-    worker.stop(Signal::TERM);
-    let worker = Running::start(folder.path(), &format!("{SERVE} --http-host other.example")).unwrap();
-    assert!(worker.ask("GET /_/calls", &post).starts_with("HTTP/1.1 200"));
 }
 
 #[test]

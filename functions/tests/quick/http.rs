@@ -74,14 +74,14 @@ async fn functions_are_called_by_http() {
 
     // A call continues after its client has disconnected.
     let mut client = TcpStream::connect(&served.address).unwrap();
-    client.write_all(b"POST /ask HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\nnull").unwrap();
+    client.write_all(b"POST /ask HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\n\r\nnull").unwrap();
     let promise = promises.recv().await.unwrap();
     drop(client);
     assert_eq!(served.ask(&format!("POST /promises/{promise}"), &[], r#"{"done": 8}"#), (204, Value::Null));
     let (id, _) = promise.split_once('-').unwrap();
     assert_eq!(served.ask(&format!("GET /calls/{id}"), &[], ""), (200, json!(8)));
     let mut client = TcpStream::connect(&served.address).unwrap();
-    write!(client, "GET /calls/{id} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    write!(client, "GET /calls/{id} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     assert!(std::io::read_to_string(client).unwrap().contains("cache-control: no-store"));
 
     let large = format!("\"{}\"", "x".repeat(5 << 20));

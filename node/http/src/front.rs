@@ -63,9 +63,9 @@ impl Front {
             Problem::new(Code::METHOD_NOT_ALLOWED, format!("{} does not take {method}", uri.path()))
         };
         let router = routes().merge(more).fallback(no_route).method_not_allowed_fallback(wrong_method);
-        // With TLS the certificate restricts the names. Beyond loopback, only the operator knows which are in use.
-        let checks_host = tls.is_none() && (is_loopback || !hosts.is_empty());
-        let policy = Policy { hosts: checks_host.then_some(hosts), origins: Some(origins) };
+        // With TLS the certificate restricts the names.
+        let hosts = (tls.is_none() && !hosts.is_empty()).then_some(hosts);
+        let policy = Policy { hosts, origins: Some(origins) }.for_listener(is_loopback, tls.is_some());
         Self {
             callers: Callers::new(Arc::clone(&node), &limits),
             node,
@@ -174,7 +174,7 @@ impl Front {
         let is_follower = head.method == Method::GET && body.is_empty() && is_follow_path(head.uri.path());
         let needs_slot = !is_follower || self.limits.connections.saturating_sub(self.limits.followers) < MAX_REQUESTS;
         let _reserved = Arc::new((needs_slot.then(|| caller.shares.requests.take(1)).transpose()?, memory));
-        let heartbeat = self.limits.idle / 4;
+        let heartbeat = self.limits.pace() / 4;
         Ok(Some(Admitted { caller, connection: Arc::clone(connection), heartbeat, body, _reserved }))
     }
 }

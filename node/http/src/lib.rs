@@ -138,6 +138,13 @@ pub struct Limits {
     pub body: Duration,
 }
 
+impl Limits {
+    /// The time that heartbeats and the closing of unused callers follow. A longer idle timeout does not slow them.
+    pub(crate) fn pace(&self) -> Duration {
+        self.idle.min(Self::default().idle)
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Body;
+use flexlog_service::http::origin::is_on_loopback;
 use flexlog_service::http::server::{self, Handler, SHUTDOWN_TIMEOUT};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -39,7 +40,7 @@ async fn serve_until(listener: TcpListener, config: Config, stopped: impl Future
         tls: config.tls.clone(),
         ..server::Config::default()
     };
-    let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback());
+    let is_loopback = listener.local_addr().is_ok_and(is_on_loopback);
     let front = Arc::new(Front::new(config, is_loopback));
     let shared = Arc::clone(&front);
     let handler = Handler::with_connection(move |request, connection| {
@@ -47,7 +48,7 @@ async fn serve_until(listener: TcpListener, config: Config, stopped: impl Future
         async move { front.answer(request.map(Body::new), &connection).await }
     });
     let mut serving = pin!(server::serve_port(listener, settings, handler, stopped));
-    let mut sweep = interval(limits.idle / 2);
+    let mut sweep = interval(limits.pace() / 2);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

@@ -3,6 +3,7 @@
 //! Each client that serves a caller presents that caller's token, or an empty one for an anonymous caller. That
 //! replaces the connection's own credential. Only the client that verifies idempotency keys has a node's rights.
 
+mod memory;
 pub(crate) mod verifier;
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -170,13 +171,6 @@ fn follower_limit(slots: usize, memory_bytes: u64) -> usize {
     (slots / 2 / 8 * 7).min(by_memory)
 }
 
-/// The machine's memory, or less if the process's container has a limit.
-fn memory_bytes() -> u64 {
-    let system = rustix::system::sysinfo();
-    let limit = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
-    (system.totalram * u64::from(system.mem_unit)).min(limit.unwrap_or(u64::MAX))
-}
-
 /// Connections are served by a worker thread for each core. On a small machine one thread is faster: it makes larger
 /// batches, and leaves the other cores to the shards.
 fn http_runtime() -> Builder {
@@ -208,7 +202,7 @@ impl Port {
         // Only the port's share of the open files limits it.
         config.limits.connections = usize::MAX;
         if config.limits.followers == Limits::default().followers {
-            config.limits.followers = config.limits.followers.max(follower_limit(open_files::slots(), memory_bytes()));
+            config.limits.followers = config.limits.followers.max(follower_limit(open_files::slots(), memory::limit()));
         }
         Self::spawn("HTTP", http_runtime(), listener, async move |listener, context| {
             config.routes = config.routes.merge(crate::metrics::recent::router(monitoring));

@@ -25,7 +25,7 @@ fn is_own(name: &str) -> bool {
     let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
     let without_number = stem.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok());
     match (without_number.map_or(stem, |(kind, _)| kind), extension.trim_end_matches(".new")) {
-        ("audit" | "never-open" | "replica", "")
+        ("audit" | "replica", "")
         | ("compaction", "json")
         | ("metadata", "" | "new" | "recovered" | "refused")
         | ("node", "json" | "key" | "lock")

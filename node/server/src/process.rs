@@ -32,7 +32,7 @@ use uuid::Uuid;
 
 pub use self::apply::{Apply, StepError};
 pub use self::voters::Voters;
-use crate::access::exposure::{Exposure, HttpEndpoint, ModeOption, is_loopback};
+use crate::access::exposure::{HttpEndpoint, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
 use crate::clustered::{links, open_store, read_tree, retry};
@@ -44,7 +44,7 @@ use crate::metadata_host::MetadataHost;
 use crate::migrate::migrate_cluster;
 use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{self, Candidacy, Dialer, Mode, Opened, Peers, Server, bounds_of};
+use crate::server::{Candidacy, Dialer, Mode, Opened, Peers, Server, bounds_of};
 use crate::start;
 use crate::stores::{Sources, Stores};
 use crate::threads::Threads;
@@ -406,7 +406,7 @@ impl<'a> Process<'a> {
         };
         let access = retry(async || Access::open(&setup, metadata).await).await?;
         if !self.transport.has_certificates() {
-            access.check_address(&self.address, Exposure { is_encrypted: false, is_grandfathered: true })?;
+            access.check_address(&self.address, false)?;
         }
         // With certificates and without rights, HTTP clients cannot reach the log.
         if access.is_on() || !self.transport.has_certificates() {
@@ -416,25 +416,14 @@ impl<'a> Process<'a> {
     }
 
     /// Refuses to move a cluster that has neither rights nor certificates to non-loopback addresses, unless its file
-    /// sets an access mode. A cluster that already has such addresses is accepted.
+    /// sets an access mode.
     async fn check_exposure(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
         let is_configured = self.topology.access().is_some() || self.transport.has_certificates();
         let Some(address) = self.topology.addresses().find(|address| !is_configured && !is_loopback(address)) else {
             return Ok(());
         };
-        if operations::cluster(metadata).await?.is_some() {
-            let tree = operations::tree(metadata).await?;
-            let holders = tree.positions.iter().flat_map(|record| [&*record.address, server::address_of(record)]);
-            let mut known =
-                holders.chain(tree.replicas.iter().flat_map(|record| &record.addresses).map(String::as_str));
-            // The metadata does not record the addresses of standbys.
-            let is_standby = self.topology.standbys().any(|(_, standby)| standby == address);
-            if is_standby
-                || known.any(|known| !is_loopback(known))
-                || flexlog_tree_config::access::policy(metadata).await?.is_on
-            {
-                return Ok(());
-            }
+        if operations::cluster(metadata).await?.is_some() && flexlog_tree_config::access::policy(metadata).await?.is_on {
+            return Ok(());
         }
         Err(self.mode_option().refusal(address))
     }

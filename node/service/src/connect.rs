@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::{Arg, Args};
+use clap::Args;
 #[cfg(feature = "quic")]
 use flexlog_client::{Authority, Credentials};
 use flexlog_client::{Client, ClientBuilder};
@@ -16,15 +16,6 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The variable behind `--cluster`.
 pub const CLUSTER_VARIABLE: &str = "FLEXLOG_CLUSTER";
 const TOKEN_VARIABLE: &str = "FLEXLOG_TOKEN";
-
-/// For `mut_args`: makes an option ignore its variable if that holds a credential and is blank, as a compose file
-/// leaves it. Without this, a blank credential is refused.
-#[must_use]
-pub fn ignore_blank_credential(option: Arg) -> Arg {
-    let credentials = [TOKEN_VARIABLE, "FLEXLOG_TOKEN_FILE", "FLEXLOG_CA", "FLEXLOG_CERTS", "FLEXLOG_AS"];
-    let is_credential = option.get_env().is_some_and(|name| credentials.iter().any(|credential| name == *credential));
-    if is_credential { crate::variables::ignore_blank(option) } else { option }
-}
 
 /// Repeats `attempt` while it fails with an error that `is_retryable` accepts, and logs why it waits. It lets a server
 /// start before its log. Drop the future to end the wait.
@@ -103,13 +94,6 @@ impl CredentialArgs {
             builder = builder.certificate(credentials);
         }
         Ok(builder)
-    }
-
-    /// Drops a token file that is blank, and `--token` with it: for a layer, that means an anonymous client.
-    #[must_use]
-    pub fn anonymous_if_blank(self) -> Self {
-        let text = self.token_file.as_ref().filter(|file| file.is_file()).and_then(|file| read_secret(file).ok());
-        if text.is_some_and(|text| text.is_empty()) { Self { token: None, token_file: None, ..self } } else { self }
     }
 
     /// Warnings about the client certificate, such as its approaching expiry.
@@ -247,15 +231,6 @@ mod tests {
             let message = credentials(None, Some(file.clone())).token(None).unwrap_err().to_string();
             assert!(message.contains(file.to_str().unwrap()) && message.contains("--token-file"), "{message}");
         }
-    }
-
-    #[test]
-    fn a_layer_with_a_blank_token_file_is_anonymous() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let token = || credentials(None, Some(file.path().to_owned())).anonymous_if_blank().token(None).unwrap();
-        assert_eq!(token(), None);
-        fs::write(&file, "secret").unwrap();
-        assert_eq!(token().as_deref(), Some("secret"));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //!
 //! | feature | modules |
 //! |---|---|
-//! | `cli` | `logging`, `lifecycle` (signals and systemd), `connect` (options for connecting to a cluster) |
+//! | `cli` | `logging`, `lifecycle` (signals and systemd), `connect` and `exposure` (options), `variables` |
 //! | `quic` | the certificate options of `connect` |
 //! | `http-client` | `http::client` |
 //! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`, `share`; with `cli` also `http::options` |
@@ -17,6 +17,8 @@
 
 #[cfg(feature = "cli")]
 pub mod connect;
+#[cfg(feature = "cli")]
+pub mod exposure;
 #[cfg(feature = "cli")]
 pub mod help;
 pub mod http;

@@ -3,6 +3,7 @@
 //! A blank variable counts as unset. It is refused if that would turn off TLS or authentication, since it may stand for
 //! a secret that failed to arrive. Such variables are recognized by their names, so that a new one is safe by default.
 
+use std::env::VarError;
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
@@ -26,9 +27,25 @@ pub fn parse_from<P: Parser>(command: Command, words: impl IntoIterator<Item = i
     check(&command, &matches).and_then(|()| P::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())
 }
 
-/// Removes an option's variable if it is blank. A command that does so itself is exempt from the refusal.
-#[must_use]
-pub fn ignore_blank(option: Arg) -> Arg {
+/// Reads a variable that holds a credential, and that no option declares.
+///
+/// # Errors
+/// The variable is blank, or is not UTF-8.
+pub fn credential(name: &str) -> Result<Option<String>, String> {
+    match std::env::var(name) {
+        Ok(value) if value.trim().is_empty() => Err(refusal(name)),
+        Ok(value) => Ok(Some(value)),
+        Err(VarError::NotPresent) => Ok(None),
+        Err(VarError::NotUnicode(_)) => Err(format!("{name} is not UTF-8: give it a text")),
+    }
+}
+
+fn refusal(name: &str) -> String {
+    format!("{name} is blank, and ignoring it could turn off TLS or authentication: give it a value, or unset the variable")
+}
+
+/// Removes an option's variable if it is blank.
+fn ignore_blank(option: Arg) -> Arg {
     if blank_variable(&option).is_some() { option.env(None) } else { option }
 }
 
@@ -53,11 +70,7 @@ fn check(command: &Command, matches: &ArgMatches) -> Result<(), clap::Error> {
     };
     for name in command.get_arguments().filter_map(blank_variable) {
         if turns_off_security(name, value_of) {
-            let message = format!(
-                "{name} is blank, and ignoring it could turn off TLS or authentication: give it a value, or unset the \
-                 variable\n"
-            );
-            return Err(clap::Error::raw(ErrorKind::InvalidValue, message));
+            return Err(clap::Error::raw(ErrorKind::InvalidValue, refusal(name) + "\n"));
         }
     }
     let Some((name, matches)) = matches.subcommand() else { return Ok(()) };
@@ -71,6 +84,7 @@ fn turns_off_security(variable: &str, value_of: impl Fn(&str) -> Option<String>)
     match variable {
         _ if has_value(variable) => false,
         "FLEXLOG_TOKEN" | "FLEXLOG_TOKEN_FILE" => !has_token,
+        "FLEXLOG_AS" => has_value("FLEXLOG_CERTS"),
         "FLEXLOG_CA" => !has_value("FLEXLOG_CERTS"),
         "FLEXLOG_CERTS" => !(has_value("FLEXLOG_CA") && has_token),
         "FLEXLOG_HTTP_CERT" => !matches!(value_of("FLEXLOG_HTTP").as_deref(), Some("none" | "off")),
@@ -89,6 +103,8 @@ mod tests {
             ("TOKEN", "CA", true),
             ("TOKEN", "TOKEN_FILE", false),
             ("TOKEN_FILE", "TOKEN", false),
+            ("AS", "CERTS", true),
+            ("AS", "TOKEN", false),
             ("CA", "TOKEN", true),
             ("CA", "CERTS", false),
             ("CERTS", "CA", true),

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use flexlog_client::ClientBuilder;
@@ -12,7 +13,7 @@ use flexlog_server::context::Context;
 use flexlog_server::error::not_listening;
 use flexlog_server::http::{ClusterStatus, Entrance, Gateway, Port};
 use flexlog_server::metrics::Monitoring;
-use flexlog_service::http::options::parse_origin;
+use flexlog_service::http::options::{parse_idle_timeout, parse_origin};
 use flexlog_service::http::tls::server_config;
 use rustls::ServerConfig;
 use tokio::sync::SetOnce;
@@ -44,13 +45,16 @@ pub(super) struct HttpArgs {
     /// at any free port if that is taken].
     #[arg(long = "http", env = "FLEXLOG_HTTP", value_name = "ADDR", value_parser = place)]
     pub(super) place: Option<HttpAddress>,
-    /// Accept requests for this host name, besides localhost and IP addresses. May be repeated [default: no other name
-    /// on loopback, any name elsewhere].
+    /// Accept requests for this host name or `*.NAME`, besides localhost and IP addresses. May be repeated [default: no
+    /// other name on loopback, any name elsewhere].
     #[arg(long = "http-host", value_name = "NAME")]
     hosts: Vec<String>,
     /// Let web pages of this origin use the API (CORS), such as `https://app.example.com`. May be repeated.
     #[arg(long = "http-origin", value_name = "ORIGIN", value_parser = parse_origin)]
     origins: Vec<String>,
+    /// Close a connection after it has been idle this long. Choose more than the idle timeout of a proxy [default: 60s].
+    #[arg(long = "http-idle-timeout", value_name = "TIME", value_parser = parse_idle_timeout)]
+    idle_timeout: Option<Duration>,
     /// Serve HTTPS with this PEM certificate chain, such as NAME.pem or NAME.crt. The key is in the same file, or next
     /// to it as NAME.key, NAME-key.pem, privkey.pem or key.pem. Both are reloaded when they change.
     #[arg(long = "http-cert", env = "FLEXLOG_HTTP_CERT", value_name = "FILE")]
@@ -114,6 +118,7 @@ impl HttpArgs {
         let mut config = Config::new(Arc::new(opener.gateway(builder)));
         config.hosts.clone_from(&self.hosts);
         config.origins.clone_from(&self.origins);
+        config.limits.idle = self.idle_timeout.unwrap_or(config.limits.idle);
         config.tls = self.certificate.as_deref().map(|file| tls(file, "--http-cert", &[b"http/1.1"])).transpose()?;
         let line = format!("{} {}", if config.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
         let port = Port::start(listener, config, context.monitoring.clone())?;
@@ -135,12 +140,14 @@ impl HttpArgs {
         };
         let hosts = self.hosts.iter().map(|host| format!("--http-host={host}"));
         let origins = self.origins.iter().map(|origin| format!("--http-origin={origin}"));
+        let idle_timeout = self.idle_timeout.map(|timeout| format!("--http-idle-timeout={}s", timeout.as_secs()));
         let certificate = self.certificate.iter().map(|file| format!("--http-cert={}", file.display()));
         place
             .map(|place| format!("--http={place}"))
             .into_iter()
             .chain(hosts)
             .chain(origins)
+            .chain(idle_timeout)
             .chain(certificate)
             .collect()
     }

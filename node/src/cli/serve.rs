@@ -14,7 +14,7 @@ use flexlog_protocol::limits::DEFAULT_PORT;
 use flexlog_server::http::Entrance;
 use flexlog_server::node::{self, Event, Exit, Options};
 use flexlog_server::transport::Transport;
-use flexlog_service::{lifecycle, variables};
+use flexlog_service::lifecycle;
 use tokio::sync::oneshot;
 
 use super::cluster::init::whole_seconds;
@@ -131,12 +131,12 @@ impl SecurityArgs {
     }
 }
 
-/// Gives an option the variable `FLEXLOG_` and its name. A blank one counts as unset, even for TLS and rights.
+/// Gives an option the variable `FLEXLOG_` and its name.
 fn with_variable(option: Arg) -> Arg {
     let Some(long) = option.get_long() else { return option };
     let own = format!("FLEXLOG_{}", long.to_uppercase().replace('-', "_"));
     let variable = option.get_env().map_or(own.into(), ToOwned::to_owned);
-    let option = variables::ignore_blank(option.env(variable));
+    let option = option.env(variable);
     match option.get_action() {
         ArgAction::Append => option.value_delimiter(','),
         ArgAction::SetTrue => option.value_parser(BoolishValueParser::new()),

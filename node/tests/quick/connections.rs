@@ -168,6 +168,10 @@ fn the_http_port_shares_its_connections_among_threads() {
     assert_eq!(names.flatten().filter(|name| name == "http\n").count(), 1 + 3);
     // DAX devices need huge pages, which the allocator would turn off.
     assert!(read_to_string(format!("{own}/status")).unwrap().contains("THP_enabled:\t1"));
+    // Only the heap does without them.
+    let mappings = read_to_string(format!("{own}/smaps")).unwrap();
+    let mut heap = mappings.lines().skip_while(|line| !(line.starts_with("Size:") && line.ends_with(" 1048576 kB")));
+    assert!(heap.find(|line| line.starts_with("VmFlags:")).unwrap().contains(" nh"));
 }
 
 /// A writer has two connections at a node, which may take 32 kB together.

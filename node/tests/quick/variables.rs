@@ -7,7 +7,7 @@ use std::process::Command;
 use flexlog_testkit::process::{Process, Signal};
 use flexlog_testkit::{On, Server, folder, outcome, program, run, text};
 
-/// The variables that count as unset, without `FLEXLOG_`. So do all those of `flexlog serve`.
+/// The variables that count as unset, without `FLEXLOG_`. Those that only `flexlog serve` has are not listed.
 const IGNORED: &str = "AS CLUSTER EDGE_PRIMARY HTTP KAFKA KAFKA_ADVERTISE KAFKA_AUTO_CREATE KAFKA_PARTITIONS SHARDS \
                        STORE WORKER";
 /// The other variables, with a command that refuses them.
@@ -65,8 +65,18 @@ fn blank_variables_are_refused_only_for_tls_and_authentication() {
         command.current_dir(folder.path());
         run(command, b"")
     };
+    let credentials = "CA CERTS TOKEN TOKEN_FILE";
+    let servers = [
+        (
+            "ACCESS CA CERT HTTP_CERT KAFKA_CERT KEY SECRET_FILE",
+            "flexlog serve --listen ADDRESS --http ADDRESS --kafka ADDRESS",
+        ),
+        (credentials, "flexlog-functions serve --listen ADDRESS"),
+        (credentials, "flexlog-cache-site status --cluster ADDRESS"),
+        (credentials, "flexlog-edge primary --listen ADDRESS --cluster ADDRESS"),
+    ];
     for blank in ["", " "] {
-        for (names, line) in REFUSED {
+        for (names, line) in REFUSED.into_iter().chain(servers) {
             for name in names.split(' ') {
                 let output = try_with(line, name, blank);
                 let is_named = text(&output.stderr).contains(&format!("FLEXLOG_{name} is blank"));
@@ -79,9 +89,9 @@ fn blank_variables_are_refused_only_for_tls_and_authentication() {
     fs::write(folder.path().join("invalid"), "two\nlines\n").unwrap();
     for (line, also_blank) in [
         ("flexlog up --listen ADDRESS --http 127.0.0.1:0 --http-cert invalid", "HTTP_CERT KAFKA_CERT"),
-        ("flexlog serve --listen ADDRESS --http 127.0.0.1:0 --http-cert invalid", "ACCESS CA CERT SECRET_FILE"),
+        ("flexlog serve --listen ADDRESS --http 127.0.0.1:0 --http-cert invalid", "HTTP_CERT KAFKA_CERT ZONE"),
         ("flexlog colors --cluster ADDRESS --token-file invalid", "TOKEN"),
-        ("flexlog-cache-site status --cluster ADDRESS --token-file invalid", "CA CERTS"),
+        ("flexlog-cache-site status --cluster ADDRESS --token-file invalid", "TOKEN"),
     ] {
         let says = text(&try_with(line, &format!("{IGNORED} {also_blank}"), "").stderr);
         assert!(says.contains("invalid: ") && says.contains("cannot "), "{line}: {says}");
@@ -100,10 +110,12 @@ fn a_server_starts_with_blank_variables_and_does_not_mention_them() {
 }
 
 #[test]
-fn a_blank_store_does_not_take_a_worker_out_of_its_cluster() {
+fn a_worker_refuses_a_blank_cluster_and_a_blank_signing_key() {
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let mut worker = command("flexlog-functions serve --listen 127.0.0.1:0", ["STORE"], "");
-    worker.env("FLEXLOG_CLUSTER", "127.0.0.1:1").current_dir(folder.path());
-    let error = outcome(worker, "").unwrap_err();
-    assert!(error.contains("FLEXLOG_STORE is blank"), "{error}");
+    for name in ["CLUSTER", "SIGNING_KEY"] {
+        let mut worker = command("flexlog-functions serve --listen 127.0.0.1:0", [name], "");
+        worker.current_dir(folder.path());
+        let error = outcome(worker, "").unwrap_err();
+        assert!(error.contains(&format!("FLEXLOG_{name} is blank")), "{error}");
+    }
 }

@@ -33,7 +33,7 @@ pub(super) const RAN: &str = "flexlog-ran";
 /// The headers that a function cannot set.
 const RESERVED: [&str; 6] = ["connection", "content-length", "trailer", "transfer-encoding", "upgrade", RAN];
 
-/// Accepts every host and origin: an edge is public, and its functions see both headers.
+/// Accepts every origin: an edge is public, and its functions see that header.
 pub(super) fn default_config() -> Config {
     Config { connections: CONNECTIONS, when_full: WhenFull::Close, idle_timeout: READ_TIMEOUT, ..Config::default() }
 }

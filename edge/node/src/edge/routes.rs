@@ -1,11 +1,13 @@
 //! Maps the host and path of a request to a domain, a function and its arguments.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
 use flexlog_protocol::small_file;
+use flexlog_service::http::origin::KnownHosts;
 use hyper::header;
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
@@ -178,6 +180,29 @@ impl Router {
     }
 }
 
+impl fmt::Debug for Router {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Router").finish_non_exhaustive()
+    }
+}
+
+/// The operator has chosen the hosts that routes name.
+impl KnownHosts for Router {
+    fn contains(&self, name: &str) -> bool {
+        let table = self.table.read();
+        name.len() <= MAX_HOST_BYTES && patterns(&normalize_host(name)).any(|pattern| table.contains_key(&pattern))
+    }
+}
+
+/// No name in the DNS is longer, and matching takes quadratic time.
+const MAX_HOST_BYTES: usize = 255;
+
+/// The host itself, and then ever shorter wildcards.
+fn patterns(host: &str) -> impl Iterator<Item = String> {
+    let wildcards = host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..]));
+    [host.to_owned()].into_iter().chain(wildcards).filter(|pattern| !pattern.is_empty())
+}
+
 /// Tries the routes of the exact host, then those of ever shorter wildcards, then those for any host. Returns
 /// the request's host too.
 fn find<'a>(table: &'a Table, request: &Parts, segments: &[&str]) -> Option<(&'a Route, String)> {
@@ -186,11 +211,9 @@ fn find<'a>(table: &'a Table, request: &Parts, segments: &[&str]) -> Option<(&'a
     }
     let from_header = || Authority::try_from(request.headers.get(header::HOST)?.as_bytes()).ok();
     let authority = request.uri.authority().cloned().or_else(from_header);
-    // No name in the DNS is longer, and the work below is quadratic.
-    let host = authority.as_ref().map(Authority::host).filter(|host| host.len() <= 255);
+    let host = authority.as_ref().map(Authority::host).filter(|host| host.len() <= MAX_HOST_BYTES);
     let host = normalize_host(host.unwrap_or_default());
-    let wildcards = host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..]));
-    let mut patterns = [host.clone()].into_iter().chain(wildcards).chain([String::new()]);
-    let route = patterns.find_map(|pattern| table.get(&pattern)?.iter().find(|route| route.matches(segments)))?;
+    let route_of = |pattern: String| table.get(&pattern)?.iter().find(|route| route.matches(segments));
+    let route = patterns(&host).chain([String::new()]).find_map(route_of)?;
     Some((route, host))
 }

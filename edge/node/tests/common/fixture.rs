@@ -252,7 +252,7 @@ impl Response {
 
 /// `None` if no response arrives.
 pub fn request(address: &str, line: &str, headers: &str, body: &[u8]) -> Option<Response> {
-    let host = if headers.contains("host:") { "" } else { "host: edge\r\n" };
+    let host = if headers.contains("host:") { "" } else { "host: localhost\r\n" };
     let head = format!("{line} HTTP/1.1\r\n{host}connection: close\r\ncontent-length: {}\r\n{headers}\r\n", body.len());
     exchange(address, &[head.as_bytes(), body].concat())
 }

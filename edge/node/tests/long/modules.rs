@@ -173,7 +173,7 @@ fn busy_domains_that_fill_the_pool_do_not_starve_another() {
         held.truncate(64);
         for domain in busy {
             let mut stream = TcpStream::connect(edge.address()).unwrap();
-            write!(stream, "GET /{domain}/hold HTTP/1.1\r\nhost: edge\r\n\r\n").unwrap();
+            write!(stream, "GET /{domain}/hold HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
             held.push_front(stream);
         }
         busy.iter().all(|domain| primary.metric(&format!(r#"waiting_calls{{domain="{domain}""#)) >= 8.0)

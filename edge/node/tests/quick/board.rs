@@ -89,7 +89,7 @@ fn shows_the_request(edge: &str) {
         "tags": ["a b", "+"],
         "cookies": ["a=1", "b=2"],
         "headers": ["host", "connection", "content-length", "cookie", "cookie"],
-        "host": "edge",
+        "host": "localhost",
         "client": "127.0.0.1",
     });
     assert_eq!(shown, expected);

@@ -49,7 +49,7 @@ fn a_url_and_headers_of_64_kib_are_accepted() {
     let fixture = Fixture::new();
     let primary = fixture.primary(&[]);
     let edge = edge(primary.address(), &[]);
-    let start = "GET /~health HTTP/1.1\r\nhost: edge\r\nconnection: close\r\ncookie: ";
+    let start = "GET /~health HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncookie: ";
     let head = format!("{start}{}\r\n\r\n", "x".repeat((64 << 10) - start.len() - 4));
     assert_eq!(exchange(edge.address(), head.as_bytes()).unwrap().status, 200);
 }
@@ -82,7 +82,7 @@ fn the_most_specific_route_wins_and_the_file_is_reloaded() {
     let routes = "# The shop\nshop.example/* = b/hello\n\n*.shop.example/ = a/open\nshop.example/api/* = a/echo\n";
     let file = fixture.file("routes", routes.as_bytes());
     let flags = ["--routes", file.to_str().unwrap(), "--route", "/=a/hello", "--route", "shop.example/api/v2/*=a"];
-    let open = edge(primary.address(), &flags);
+    let open = edge(primary.address(), &[&flags[..], &["--http-host", "*"]].concat());
     get(&open, "any.example", "/").assert_matches(200, "first");
     get(&open, "any.example", "/b/hello").assert_matches(200, "second");
     get(&open, "any.example", "/other").assert_matches(404, "no function is named");
@@ -105,7 +105,8 @@ fn the_most_specific_route_wins_and_the_file_is_reloaded() {
     let closed = edge(primary.address(), &["--route", "shop.example/=b/hello", "--routes-only"]);
     get(&closed, "shop.example", "/").assert_matches(200, "second");
     get(&closed, "shop.example", "/a/hello").assert_matches(404, "no route matches");
-    get(&closed, "any.example", "/").assert_matches(404, "no route matches");
+    get(&closed, "localhost", "/").assert_matches(404, "no route matches");
+    get(&closed, "any.example", "/").assert_matches(403, "unknown host");
 }
 
 #[test]
@@ -121,8 +122,8 @@ fn a_kept_reply_stays_with_the_host_of_its_route() {
     post("/x", "ann.shop.example", "routed").assert_matches(200, "ann.shop.example");
     post("/x", "ANN.shop.example:8080", "routed").assert_matches(200, "ann.shop.example");
     post("/x", "bob.shop.example", "routed").assert_matches(422, "another host");
-    post("/d/echo", "one.example", "plain").assert_matches(200, "one.example");
-    post("/d/echo", "two.example", "plain").assert_matches(200, "one.example");
+    post("/d/echo", "localhost:1", "plain").assert_matches(200, "localhost:1");
+    post("/d/echo", "localhost:2", "plain").assert_matches(200, "localhost:1");
 
     let absolute = post("http://ann.shop.example/x", "bob.shop.example", "absolute");
     absolute.assert_matches(200, "ann.shop.example");

@@ -63,17 +63,23 @@ pub(super) struct Options {
 
 impl Options {
     /// Fills in the files that the connection string does not name, from the variables and then from `~/.postgresql`.
-    fn with_default_files(self) -> Self {
-        let default = |variable, file| {
-            let in_home = || Some(env::home_dir()?.join(".postgresql").join(file)).filter(|path| path.exists());
-            env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from).or_else(in_home)
+    fn with_default_files(self) -> Result<Self, String> {
+        let or_default = |given: Option<PathBuf>, variable, file| match (given, env::var_os(variable)) {
+            (Some(path), _) => Ok(Some(path)),
+            (None, Some(path)) if path.as_encoded_bytes().trim_ascii().is_empty() => {
+                Err(format!("{variable} is blank, and ignoring it could weaken TLS: give it a value, or unset it"))
+            }
+            (None, Some(path)) => Ok(Some(PathBuf::from(path))),
+            (None, None) => {
+                Ok(env::home_dir().map(|home| home.join(".postgresql").join(file)).filter(|path| path.exists()))
+            }
         };
-        Self {
+        Ok(Self {
             mode: self.mode,
-            root_certificates: self.root_certificates.or_else(|| default("PGSSLROOTCERT", "root.crt")),
-            certificate: self.certificate.or_else(|| default("PGSSLCERT", "postgresql.crt")),
-            key: self.key.or_else(|| default("PGSSLKEY", "postgresql.key")),
-        }
+            root_certificates: or_default(self.root_certificates, "PGSSLROOTCERT", "root.crt")?,
+            certificate: or_default(self.certificate, "PGSSLCERT", "postgresql.crt")?,
+            key: or_default(self.key, "PGSSLKEY", "postgresql.key")?,
+        })
     }
 }
 
@@ -87,7 +93,7 @@ pub(super) struct Tls {
 impl Tls {
     pub fn new(options: Options) -> Result<Self, String> {
         let files =
-            if options.mode == Some(Mode::Disable) { options.clone() } else { options.clone().with_default_files() };
+            if options.mode == Some(Mode::Disable) { options.clone() } else { options.clone().with_default_files()? };
         let trusts_system = files.root_certificates.as_deref() == Some(Path::new(SYSTEM));
         let mode = options.mode.unwrap_or(if trusts_system { Mode::VerifyFull } else { Mode::Prefer });
         if options.mode.is_none() && env::var_os("PGSSLMODE").is_some() {

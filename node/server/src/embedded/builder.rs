@@ -2,8 +2,10 @@
 
 use flexlog_protocol::journal::TAG_SLOT_BYTES;
 use flexlog_storage_pm::device::DeviceKind;
+use flexlog_tree_config::access::AccessMode;
 
 use super::{Embedded, Options, Ready, Security, SsdPlace, StartError, up};
+use crate::access::exposure::ModeOption;
 use crate::context::Context;
 use crate::metrics::Monitoring;
 
@@ -21,12 +23,24 @@ use crate::metrics::Monitoring;
 pub struct Builder {
     pub(super) options: Options,
     pub(super) context: Context,
+    mode: Option<AccessMode>,
 }
 
 impl Builder {
-    /// Listens for clients at this address. By default only clients in this process can connect.
+    pub(super) fn new(options: Options) -> Self {
+        Self { options, context: Context::default(), mode: None }
+    }
+
+    /// Listens for clients at this address. By default only clients in this process can connect. Beyond loopback, the
+    /// cluster starts only if its rights are on, or with [`Builder::open_access`].
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.options.listen = Some(address.into());
+        self
+    }
+
+    /// Allows an address beyond loopback while rights are off. Everybody who reaches it may then do everything.
+    pub fn open_access(mut self) -> Self {
+        self.mode = Some(AccessMode::Open);
         self
     }
 
@@ -142,6 +156,7 @@ impl Builder {
                 "a tag_memory of {bytes} bytes is too small for one tag: give at least {TAG_SLOT_BYTES}"
             )));
         }
-        up::run(self.options, self.context, Security::default(), ready, stopped).await
+        let security = Security { mode: self.mode, option: ModeOption::Builder, ..Security::default() };
+        up::run(self.options, self.context, security, ready, stopped).await
     }
 }

@@ -1,24 +1,18 @@
 //! Access control and transport settings of a single-process cluster.
 
-use std::fs;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use flexlog_tree_config::Metadata;
 use flexlog_tree_config::access::AccessMode;
 
 use super::folder;
-use crate::access::exposure::{Exposure, HttpEndpoint, ModeOption, is_loopback};
+use crate::access::exposure::{HttpEndpoint, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
 use crate::error::StartError;
 use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
 use crate::transport::Transport;
-
-/// Marks a folder that was never served on a non-loopback address without rights. A folder without it may have been,
-/// and must still start that way.
-const NEVER_OPEN_FILE: &str = "never-open";
 
 /// The security settings of `flexlog up`, in addition to its [`Options`].
 #[derive(Clone)]
@@ -27,9 +21,8 @@ pub struct Security {
     pub mode: Option<AccessMode>,
     /// The transport of the listener.
     pub transport: Transport,
-    /// Refuse a non-loopback address that has neither rights nor an access mode. Without this it only gets a
-    /// warning.
-    pub is_strict: bool,
+    /// How the operator sets the access mode, for use in messages.
+    pub option: ModeOption,
     /// The HTTP port, if its address was chosen.
     pub http: Option<HttpEndpoint>,
     /// The Kafka port, if there is one.
@@ -43,7 +36,7 @@ impl Default for Security {
         Self {
             mode: None,
             transport: Transport::Tcp,
-            is_strict: false,
+            option: ModeOption::Flag,
             http: None,
             kafka: None,
             needs_rights: Arc::default(),
@@ -69,14 +62,10 @@ impl<'a> Start<'a> {
         address.filter(|_| !self.security.transport.has_certificates())
     }
 
-    fn never_open_file(&self) -> PathBuf {
-        self.options.directory.join(NEVER_OPEN_FILE)
-    }
-
     /// Runs the checks that are possible before the folder is created.
     pub(super) fn check(&self) -> Result<(), StartError> {
-        match self.exposed().filter(|_| self.is_new && self.security.is_strict && self.security.mode.is_none()) {
-            Some(address) => Err(ModeOption::Flag.refusal(address)),
+        match self.exposed().filter(|_| self.is_new && self.security.mode.is_none()) {
+            Some(address) => Err(self.security.option.refusal(address)),
             None => Ok(()),
         }
     }
@@ -88,32 +77,23 @@ impl<'a> Start<'a> {
     ) -> Result<Arc<Access>, StartError> {
         let Self { security, is_new, .. } = self;
         let folder = &self.options.directory;
-        let created = ["node.key", "audit", NEVER_OPEN_FILE].map(|name| folder.join(name));
+        let created = ["node.key", "audit"].map(|name| folder.join(name));
         rollback.add(created.into_iter().filter(|path| *is_new && is_missing(path)));
         let setup = Setup {
             name: "root".to_owned(),
             folder: folder.clone(),
             key: NodeKey::in_folder(folder),
             mode: security.mode,
-            option: ModeOption::Flag,
+            option: security.option.clone(),
         };
         let access = Access::open(&setup, metadata).await?;
         if security.transport.has_certificates() && security.mode != Some(AccessMode::Open) {
             security.needs_rights.get_or_init(|| Arc::clone(&access));
         }
-        let is_grandfathered = !security.is_strict || !is_new && is_missing(&self.never_open_file());
         if let Some(address) = self.exposed() {
-            access.check_address(address, Exposure { is_encrypted: false, is_grandfathered })?;
+            access.check_address(address, false)?;
         }
         security.http.iter().chain(&security.kafka).try_for_each(|port| access.check_http(port))?;
-        let marked = match self.exposed().is_some() && !access.is_on() {
-            true if !is_missing(&self.never_open_file()) => fs::remove_file(self.never_open_file()),
-            false if *is_new && security.is_strict => {
-                fs::write(self.never_open_file(), "This cluster was never served beyond loopback without rights.\n")
-            }
-            _ => Ok(()),
-        };
-        marked.map_err(|source| StartError::Folder { path: folder.clone(), source })?;
         Ok(access)
     }
 }

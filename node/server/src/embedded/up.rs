@@ -32,7 +32,7 @@ fn shards_for(options: &Options, cores: u64, free_bytes: Option<u64>) -> u32 {
 
 /// A builder that starts from `options`, some of which it has no method for.
 pub fn builder(options: Options) -> Builder {
-    Builder { options, context: Context::default() }
+    Builder::new(options)
 }
 
 /// Like [`Builder::run`], with the access mode and transport from `security`.

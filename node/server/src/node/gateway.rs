@@ -10,7 +10,7 @@ use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::{Key, Metadata, nodes};
 
 use super::{Ended, Event, LocalNode, Phase, discovery, sole_voter};
-use crate::access::exposure::{Exposure, ModeOption, is_loopback};
+use crate::access::exposure::{ModeOption, is_loopback};
 use crate::access::{Access, Setup};
 use crate::clustered::{links, read_tree, retry};
 use crate::error::StartError;
@@ -118,7 +118,7 @@ async fn open_access(node: &LocalNode) -> Result<Arc<Access>, StartError> {
     };
     let access = retry(async || Access::open(&setup, &*node.metadata).await).await?;
     let is_encrypted = node.connector.transport.has_certificates();
-    access.check_address(&node.options.listen, Exposure { is_encrypted, is_grandfathered: false })?;
+    access.check_address(&node.options.listen, is_encrypted)?;
     node.options.http.iter().chain(&node.options.kafka).try_for_each(|port| access.check_http(port))?;
     Ok(access)
 }

@@ -2,8 +2,10 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
+use flexlog_text::amount;
 use hyper::Uri;
 use hyper::http::uri::Authority;
 
@@ -23,13 +25,17 @@ pub struct ListenerArgs {
     /// The private key of that certificate.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Accept only requests for this host name, localhost or an IP address. May be repeated [default: any name].
+    /// Accept requests for this host name or `*.NAME`, besides localhost and IP addresses. May be repeated [default: no
+    /// other name on loopback without TLS, else any].
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
     http_host: Vec<String>,
     /// Accept requests from browsers only for pages of this origin or the server's own. May be repeated [default: any
     /// origin].
     #[arg(long, value_name = "ORIGIN", value_parser = parse_origin)]
     http_origin: Vec<String>,
+    /// Close a connection after it has been idle this long. Choose more than the idle timeout of a proxy.
+    #[arg(long, value_name = "TIME", value_parser = parse_idle_timeout)]
+    http_idle_timeout: Option<Duration>,
 }
 
 impl ListenerArgs {
@@ -41,6 +47,9 @@ impl ListenerArgs {
         if let Some(connections) = self.connections {
             config.connections = connections as usize;
         }
+        if let Some(timeout) = self.http_idle_timeout {
+            config.idle_timeout = timeout;
+        }
         if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {
             config.tls = Some(tls::server_config(certificate, key)?);
         }
@@ -48,6 +57,15 @@ impl ListenerArgs {
         config.policy = Policy { hosts: unless_empty(&self.http_host), origins: unless_empty(&self.http_origin) };
         Ok(config)
     }
+}
+
+/// Parses the value of `--http-idle-timeout`.
+///
+/// # Errors
+/// The text is not a number of whole seconds from 1 s to a day.
+pub fn parse_idle_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = Duration::from_secs(amount::seconds(text)?.get());
+    if timeout > Duration::from_hours(24) { Err("write at most 1d, such as 11m".to_owned()) } else { Ok(timeout) }
 }
 
 fn parse_host(text: &str) -> Result<String, &'static str> {
@@ -85,7 +103,9 @@ mod tests {
         for invalid in ["", "*", "a.example", "https://a.example/page"] {
             assert!(parse_origin(invalid).is_err(), "{invalid}");
         }
-        assert_eq!(parse_host("a.example").unwrap(), "a.example");
+        for valid in ["a.example", "*.a.example", "*"] {
+            assert_eq!(parse_host(valid), Ok(valid.to_owned()));
+        }
         for invalid in ["", "a.example:80", "https://a.example"] {
             assert!(parse_host(invalid).is_err(), "{invalid}");
         }

@@ -4,7 +4,8 @@
 //! also point its own name at the server's address (DNS rebinding), which makes the server part of that site. Checking
 //! `Host` against the known names prevents that.
 
-use std::net::IpAddr;
+use std::fmt::Debug;
+use std::net::{IpAddr, SocketAddr};
 
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
@@ -13,10 +14,23 @@ use hyper::{Method, header};
 /// The hosts and origins that a server accepts. The default accepts all.
 #[derive(Clone, Debug, Default)]
 pub struct Policy {
-    /// The accepted values of `Host`, besides `localhost` and IP addresses. `None` accepts all.
+    /// The accepted values of `Host`, besides `localhost` and IP addresses: names, `*.` and a name for all below it, or
+    /// `*`. `None` accepts all.
     pub hosts: Option<Vec<String>>,
     /// The origins whose pages may send requests, besides the server's own. `None` accepts all.
     pub origins: Option<Vec<String>>,
+}
+
+/// Host names that a program accepts besides those of its [`Policy`], and that may change while it runs.
+pub trait KnownHosts: Debug + Send + Sync {
+    /// Whether the name, which has no port, is one of them.
+    fn contains(&self, name: &str) -> bool;
+}
+
+/// Whether a listener is bound to a loopback address.
+#[must_use]
+pub fn is_on_loopback(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
 }
 
 /// Why a request is refused.
@@ -29,13 +43,29 @@ pub enum Refusal {
 }
 
 impl Policy {
+    /// The policy for a listener, by the rule of all programs: without a list of hosts, plain HTTP on loopback accepts
+    /// only `localhost` and IP addresses. With TLS the certificate restricts the names, and beyond loopback only the
+    /// operator knows which are in use.
+    #[must_use]
+    pub fn for_listener(mut self, is_loopback: bool, has_tls: bool) -> Self {
+        if is_loopback && !has_tls {
+            self.hosts.get_or_insert_default();
+        }
+        self
+    }
+
     /// Checks the head of a request.
     ///
     /// # Errors
     /// The policy does not accept its host or its origin.
     pub fn check(&self, request: &Parts) -> Result<(), Refusal> {
+        self.check_with(request, None)
+    }
+
+    /// As [`Policy::check`], with further known hosts.
+    pub(super) fn check_with(&self, request: &Parts, more: Option<&dyn KnownHosts>) -> Result<(), Refusal> {
         if let Some((host, hosts)) = header_text(request, header::HOST.as_str()).zip(self.hosts.as_deref())
-            && !is_known(host, hosts)
+            && !is_known(host, hosts, more)
         {
             return Err(Refusal::UnknownHost(host.to_owned()));
         }
@@ -72,13 +102,25 @@ fn header_text<'a>(request: &'a Parts, name: &str) -> Option<&'a str> {
     request.headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
-fn is_known(host: &str, hosts: &[String]) -> bool {
+fn is_known(host: &str, hosts: &[String], more: Option<&dyn KnownHosts>) -> bool {
     host.parse::<Authority>().is_ok_and(|authority| {
         let name = authority.host();
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || name.eq_ignore_ascii_case("localhost")
-            || hosts.iter().any(|known| name.eq_ignore_ascii_case(known))
+            || hosts.iter().any(|pattern| is_match(pattern, name))
+            || more.is_some_and(|more| more.contains(name))
     })
+}
+
+fn is_match(pattern: &str, name: &str) -> bool {
+    match pattern.strip_prefix('*') {
+        Some("") => true,
+        Some(suffix) if suffix.starts_with('.') => {
+            let end = name.len().checked_sub(suffix.len()).and_then(|start| name.get(start..));
+            end.is_some_and(|end| end.eq_ignore_ascii_case(suffix))
+        }
+        _ => name.eq_ignore_ascii_case(pattern),
+    }
 }
 
 #[cfg(test)]
@@ -105,6 +147,22 @@ mod tests {
         }
         for host in ["b.example", "localhost.example", "a b"] {
             assert_eq!(check(&policy, "/", &[("host", host)]), Err(Refusal::UnknownHost(host.to_owned())));
+        }
+    }
+
+    #[test]
+    fn only_plain_http_on_loopback_refuses_names_by_default() {
+        for (is_loopback, has_tls, is_allowed) in [(true, false, false), (true, true, true), (false, false, true)] {
+            let policy = Policy::default().for_listener(is_loopback, has_tls);
+            assert_eq!(check(&policy, "/", &[("host", "b.example")]).is_ok(), is_allowed);
+        }
+    }
+
+    #[test]
+    fn a_wildcard_matches_whole_labels() {
+        assert!(is_match("*", "a.example") && is_match("*.shop.example", "eu.west.SHOP.example"));
+        for (pattern, name) in [("*.shop.example", "myshop.example"), ("*.shop.example", "a"), ("*example", "example")] {
+            assert!(!is_match(pattern, name), "{pattern} {name}");
         }
     }
 

@@ -41,7 +41,7 @@ pub use self::connection::{Busy, Connection};
 use self::handler::BoxResponse;
 pub use self::handler::{Handler, after_upgrade};
 use self::linger::Lingering;
-use super::origin::{Policy, Refusal};
+use super::origin::{KnownHosts, Policy, Refusal, is_on_loopback};
 use super::{health, response};
 
 /// How long open requests may continue after shutdown begins.
@@ -68,8 +68,18 @@ pub struct Config {
     pub buffer_bytes: usize,
     /// Serves HTTPS if set.
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// Requests that it refuses get status 403, and do not reach the handler. Health probes may name any host.
+    /// Requests that it refuses get status 403, and do not reach the handler. Health probes may name any host. The
+    /// server applies [`Policy::for_listener`] to it.
     pub policy: Policy,
+    /// Further hosts that the policy accepts.
+    pub known_hosts: Option<Arc<dyn KnownHosts>>,
+}
+
+impl Config {
+    fn for_listener(self, listener: &TcpListener) -> Self {
+        let is_loopback = listener.local_addr().is_ok_and(is_on_loopback);
+        Self { policy: self.policy.for_listener(is_loopback, self.tls.is_some()), ..self }
+    }
 }
 
 /// The fate of a new connection at the limit.
@@ -91,6 +101,7 @@ impl Default for Config {
             buffer_bytes: 64 << 10,
             tls: None,
             policy: Policy::default(),
+            known_hosts: None,
         }
     }
 }
@@ -163,6 +174,7 @@ impl Server {
     /// The listener's address cannot be determined.
     pub fn spawn_with(listener: TcpListener, config: Config, handler: Handler, closing: Closing) -> io::Result<Self> {
         let address = listener.local_addr()?;
+        let config = config.for_listener(&listener);
         let (stop, stopped) = oneshot::channel();
         let task =
             tokio::spawn(serve_with(listener, config, handler, closing, |_| Some(()), async { _ = stopped.await }));
@@ -192,10 +204,12 @@ impl Drop for Server {
 /// Serves until `stopped` completes. Then it closes the listener and gives open requests [`SHUTDOWN_TIMEOUT`] to
 /// finish. Dropping the future closes all connections at once.
 pub async fn serve(listener: TcpListener, config: Config, handler: Handler, stopped: impl Future<Output = ()>) {
+    let config = config.for_listener(&listener);
     serve_with(listener, config, handler, Closing::default(), |_| Some(()), stopped).await;
 }
 
-/// As [`serve`], for a node's port: each connection also needs a [`Slot`] of the process.
+/// As [`serve`], for a node's port: each connection also needs a [`Slot`] of the process, and the handler applies
+/// [`Policy::for_listener`] itself, so that a refusal has the API's format.
 pub async fn serve_port(listener: TcpListener, config: Config, handler: Handler, stopped: impl Future<Output = ()>) {
     serve_with(listener, config, handler, Closing::default(), Slot::take_for_port, stopped).await;
 }
@@ -392,7 +406,7 @@ impl Shared {
     async fn respond(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> BoxResponse {
         connection.mark_idle();
         let (mut head, body) = request.into_parts();
-        let mut response = match self.config.policy.check(&head) {
+        let mut response = match self.config.policy.check_with(&head, self.config.known_hosts.as_deref()) {
             Ok(()) => self.handler.call(Request::from_parts(head, body), Arc::clone(connection)).await,
             Err(_) if self.config.policy.is_foreign_probe(&head) => {
                 head.extensions.insert(health::ForeignProbe);
@@ -411,7 +425,9 @@ impl Shared {
 
 fn forbidden(refusal: &Refusal) -> BoxResponse {
     let message = match refusal {
-        Refusal::UnknownHost(host) => format!("unknown host '{host}': allow its name with --http-host"),
+        Refusal::UnknownHost(host) => {
+            format!("unknown host '{host}': use localhost or an IP address, or allow the name with --http-host")
+        }
         Refusal::CrossOrigin => "a page of another origin sent this request: allow it with --http-origin".to_owned(),
     };
     handler::boxed(response::error(StatusCode::FORBIDDEN, &message), None)

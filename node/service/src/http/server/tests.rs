@@ -44,7 +44,7 @@ impl Fixture {
     }
 }
 
-const ONE_REQUEST: &str = "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n\r\n";
+const ONE_REQUEST: &str = "GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 
 /// Everything that arrives until the server closes or resets the connection.
 async fn until_closed(mut stream: TcpStream) -> String {
@@ -110,9 +110,8 @@ async fn shutdown_lets_an_open_request_finish() {
 
 #[tokio::test]
 async fn the_policy_and_the_size_limit_are_enforced() {
-    let policy = Policy { hosts: Some(Vec::new()), origins: None };
-    let fixture = Fixture::start(Config { policy, buffer_bytes: 8192, ..Config::default() }).await;
-    let answer = until_closed(fixture.send(ONE_REQUEST).await).await;
+    let fixture = Fixture::start(Config { buffer_bytes: 8192, ..Config::default() }).await;
+    let answer = until_closed(fixture.send(&ONE_REQUEST.replace("localhost", "a.example")).await).await;
     assert!(answer.starts_with("HTTP/1.1 403") && answer.contains("'a.example'"), "{answer}");
     let answer = until_closed(fixture.send(&format!("{:a<8192}", "GET / HTTP/1.1\r\nName: ")).await).await;
     assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
