@@ -66,7 +66,8 @@ services:
     command: [serve, "--cluster=node1:7480,node2:7480,node3:7480", "--listen=0.0.0.0:8080", "--admin=127.0.0.1:8081", --auth]
     environment:
       FLEXLOG_TOKEN_FILE: /run/secrets/secret
-      FLEXLOG_SIGNING_KEY: ${FLEXLOG_SIGNING_KEY:-}
+      # From the shell, if it is set there.
+      FLEXLOG_SIGNING_KEY:
     deploy: {replicas: 2}
     restart: unless-stopped
     # Longer than the 25 seconds of a drain.

@@ -21,7 +21,8 @@ def test_the_services_form_a_cluster_with_workers(network: Network) -> None:
 
     def start(name: str, host: Host) -> subprocess.Popen[str]:
         service = services[name]
-        host.variables |= service["environment"] | TEST_VARIABLES
+        variables = {key: value for key, value in service["environment"].items() if value is not None}
+        host.variables |= variables | TEST_VARIABLES
         for secret in service["secrets"]:
             host.mount(project / config["secrets"][secret["source"]]["file"], secret["target"], is_read_only=True)
         # The image's working folder is a volume, which is anonymous unless the service names one.

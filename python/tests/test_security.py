@@ -82,6 +82,18 @@ def test_calls_and_followers_survive_a_rotation(tmp_path: Path, monkeypatch: pyt
                 next(records)
 
 
+@pytest.mark.parametrize("name", ["FLEXLOG_TOKEN", "FLEXLOG_TOKEN_FILE"])
+def test_a_blank_token_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setenv(name, " ")
+    with pytest.raises(ValueError, match=f"{name} is blank"):
+        Client("127.0.0.1:1")
+    Client("127.0.0.1:1", token="").close()
+    (tmp_path / "token").touch()
+    monkeypatch.setenv("FLEXLOG_TOKEN_FILE", str(tmp_path / "token"))
+    with pytest.raises(ValueError, match="token is empty"):
+        Client("127.0.0.1:1")
+
+
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
 def test_another_encoding_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
     file = tmp_path / "token"

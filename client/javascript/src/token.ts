@@ -50,6 +50,7 @@ function fileSource(file: string, warn: (message: string) => void): TokenSource 
   // Symbolic links stay unresolved: Kubernetes rotates a secret by replacing one.
   const path = (builtinModule("node:path") as Paths).resolve(file);
   let token = readToken(files, path);
+  if (!token) throw new TypeError(`the token file ${path} is empty: write a token into it, or unset FLEXLOG_TOKEN_FILE`);
   let hasWarned = false;
   return () => {
     // During a rotation the file may be missing, empty or incomplete.
@@ -64,10 +65,21 @@ function fileSource(file: string, warn: (message: string) => void): TokenSource 
   };
 }
 
+/** A blank variable may stand for a secret that failed to arrive. */
+function environmentSource(warn: (message: string) => void): TokenSource {
+  const [file, text] = [environmentVariable("FLEXLOG_TOKEN_FILE"), environmentVariable("FLEXLOG_TOKEN")];
+  if (file?.trim()) return fileSource(file, warn);
+  const token = validated(text ?? "");
+  if (!token && (file ?? text) !== undefined) {
+    const name = file === undefined ? "FLEXLOG_TOKEN" : "FLEXLOG_TOKEN_FILE";
+    throw new TypeError(`${name} is blank: give it a value, or unset the variable for an anonymous client`);
+  }
+  return () => token;
+}
+
 export function tokenSource(option: string | TokenSource | undefined, warn: (message: string) => void): TokenSource {
   if (typeof option === "function") return async () => validated(await option());
-  const file = option === undefined && environmentVariable("FLEXLOG_TOKEN_FILE");
-  if (file) return fileSource(file, warn);
-  const token = validated(option === undefined ? (environmentVariable("FLEXLOG_TOKEN") ?? "") : option);
+  if (option === undefined) return environmentSource(warn);
+  const token = validated(option);
   return () => token;
 }

@@ -22,6 +22,17 @@ async function up(t: TestContext, ...args: string[]): Promise<Node> {
   return node;
 }
 
+test("a blank token variable or file is refused", (t) => {
+  setVariable(t, "FLEXLOG_TOKEN", " ");
+  assert.throws(() => new Client(), /FLEXLOG_TOKEN is blank/);
+  setVariable(t, "FLEXLOG_TOKEN_FILE", "");
+  assert.throws(() => new Client(), /FLEXLOG_TOKEN_FILE is blank/);
+  const file = join(folder(), "token");
+  writeFileSync(file, "\n");
+  process.env.FLEXLOG_TOKEN_FILE = file;
+  assert.throws(() => new Client(), /token is empty/);
+});
+
 test("the token comes from the environment, or from a file that editors write and rotate", { skip }, async (t) => {
   const node = await up(t);
   await node.enableRights();

@@ -11,13 +11,15 @@ logger = logging.getLogger("flexlog")
 
 class Token:
     def __init__(self, token: str | None) -> None:
-        file = os.environ.get("FLEXLOG_TOKEN_FILE") if token is None else None
+        file, token = _from_environment() if token is None else ("", token)
         # Symbolic links stay unresolved: Kubernetes rotates a secret by replacing one.
         self._file = Path(file).absolute() if file else None
         if self._file:
             value = _read(self._file)
+            if not value:
+                raise ValueError(f"{self._file} is empty: write a token into it, or unset FLEXLOG_TOKEN_FILE")
         else:
-            value = _validated(os.environ.get("FLEXLOG_TOKEN", "") if token is None else token)
+            value = _validated(token)
         # One attribute, so that no thread pairs an old token with a new version of the file.
         self._cached: tuple[str, object] = value, None
 
@@ -35,6 +37,16 @@ class Token:
                 logger.warning("cannot read the token file again, so the previous token stays in use: %s", cause)
             self._cached = value, version
         return value
+
+
+def _from_environment() -> tuple[str, str]:
+    """The token's file and the token. A blank variable may stand for a secret that failed to arrive."""
+    names = "FLEXLOG_TOKEN_FILE", "FLEXLOG_TOKEN"
+    file, token = (os.environ[name] if os.environ.get(name, "").strip() else "" for name in names)
+    for name in names:
+        if name in os.environ and not file and not token:
+            raise ValueError(f"{name} is blank: give it a value, or unset the variable for an anonymous client")
+    return file, token
 
 
 def _version(file: Path) -> tuple[int, ...]:
