@@ -46,6 +46,7 @@ pub use crate::core::history::{EndedCall, EndedCalls, Outcome, Search, SearchCur
 #[doc(hidden)]
 pub use crate::core::history::{format_span, format_time};
 pub use crate::core::json::Exact;
+pub use crate::core::leftovers::UnreadMessage;
 pub use crate::core::limits::Limit;
 pub use crate::core::modes::Mode;
 pub use crate::core::record::{Id, NoId};

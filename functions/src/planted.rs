@@ -112,6 +112,18 @@ pub(crate) enum Bug {
     MessageFollowsOthers,
     /// A sender loads its recipient's whole journal each time.
     LoadsForEachMessage,
+    /// The end of a call discards the messages that were sent to its key.
+    DropsLeftovers,
+    /// A call takes its own messages before those that its predecessor has left.
+    OvertakesHeld,
+    /// A message counts as accepted although its record follows the call's end.
+    AcceptsAfterEnd,
+    /// A receipt confirms a message that its call has dropped.
+    ConfirmsDropped,
+    /// A wait that is dropped with its answer unread keeps its message.
+    KeepsAbandoned,
+    /// A loop gets the value of a signal again and again.
+    RepeatsSignals,
     /// A crash in a replay makes a dead letter.
     ReplayCrashFails,
 }

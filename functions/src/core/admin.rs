@@ -25,6 +25,8 @@ use super::engine::Engine;
 use super::history::EndedCall;
 use super::index::Call;
 use super::journal::{Journal, Stop};
+use super::leftovers::{self, UnreadMessage};
+use super::messages::unreadable;
 use super::record::{Event, Id, Init, TimelineItem};
 use crate::Error;
 
@@ -66,6 +68,9 @@ pub struct JournalInfo {
     pub warnings: Vec<String>,
     /// Where its function crashed.
     pub stack: Option<String>,
+    /// For a day after its end: the messages that neither it nor a later call of its key has taken.
+    #[serde(default)]
+    pub unread: Vec<UnreadMessage>,
 }
 
 impl JournalInfo {
@@ -195,6 +200,7 @@ impl Engine {
         let mut info = JournalInfo::default();
         let journal = Journal::load(self, id).await;
         let is_complete = journal.as_ref().is_some_and(|journal| !journal.is_lost);
+        let has_read_all = is_complete && journal.as_ref().is_some_and(|journal| journal.body.inbox.count == 0);
         if let Some(journal) = journal {
             info.call = self.info(id);
             info.operations = journal.timeline().into_iter().map(OperationInfo::new).collect();
@@ -215,6 +221,10 @@ impl Engine {
                 Err(CallError::NoCall(_)) if info.ended.is_some() => None,
                 result => result?,
             };
+        }
+        if !has_read_all {
+            info.unread = self.unread_messages(id).boxed().await.map_err(unreadable)?;
+            info.warnings.extend(leftovers::warnings(&info.unread));
         }
         Ok(info)
     }
@@ -249,7 +259,7 @@ impl Engine {
             if journal.head.init.options.is_triggered {
                 self.catch_up().await?;
             }
-            let appended = match journal.ending(killed.clone()) {
+            let appended = match journal.ending(killed.clone()).await {
                 Ok(ending) => journal.append(&ending).await,
                 Err(stop) => Err(stop),
             };

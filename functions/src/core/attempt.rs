@@ -15,6 +15,7 @@ mod function;
 mod parking;
 mod replay;
 mod scheduler;
+mod signal_loops;
 mod task;
 
 use std::future::poll_fn;
@@ -175,7 +176,7 @@ impl Attempt {
         let is_replay_fault = self.replay.is_behind(&journal.body);
         planted_bug!(ReplayCrashFails => let is_replay_fault = false);
         if self.status.has_crashed() && !is_replay_fault && Policy::of(journal)?.is_some() {
-            let ending = journal.ending(Err(Error::failed(why)))?;
+            let ending = journal.ending(Err(Error::failed(why))).await?;
             return journal.append(&ending).await;
         }
         journal.pin(WorkerId::NOBODY, Some(why.to_owned())).await
@@ -291,23 +292,22 @@ impl Attempt {
         let mut batch = self.scheduler.take_batch();
         let journal = &mut self.feed.journal;
         let mut warnings = self.status.warnings(|text| journal.body.takes_warning(text));
-        let mut message = None;
+        let mut taking = Vec::new();
+        let result = self.replay.result().cloned();
         if self.scheduler.has_unlogged() {
             batch.entries.push(journal.marker(BARRIER, "barrier"));
-        } else if let Some(result) = self.replay.result().filter(|_| self.scheduler.is_finished())
-            && (result.is_ok() || batch.has_space_for_failure())
-        {
-            batch.entries.extend(warnings.iter().map(|text| journal.warning(text.clone())));
-            batch.entries.extend(journal.ending_with(result.clone(), std::mem::take(&mut warnings))?);
-        } else if self.replay.result().is_none() {
-            message = self.scheduler.next_message(journal);
+        } else if let Some(result) = result {
+            if self.scheduler.is_finished() && batch.may_precede_end(&result, journal) {
+                batch.entries.extend(warnings.iter().map(|text| journal.warning(text.clone())));
+                batch.entries.extend(journal.ending_with(result, std::mem::take(&mut warnings)).await?);
+            }
+        } else if self.scheduler.awaits_messages() && batch.may_follow_message() {
+            taking = self.scheduler.take_message(journal).boxed().await?;
         }
         let message_at = 0;
         planted_bug!(MessageFollowsOthers => let message_at = batch.entries.len());
-        let has_message = message.is_some();
-        if let Some(message) = message {
-            batch.entries.insert(message_at, message);
-        }
+        let taken = message_at..message_at + taking.len();
+        batch.entries.splice(message_at..message_at, taking);
         // While an effect runs, a warning waits for its record, and so costs no append.
         if !batch.entries.is_empty() || !self.scheduler.has_effects() {
             batch.entries.extend(warnings.into_iter().map(|text| journal.warning(text)));
@@ -319,9 +319,7 @@ impl Attempt {
         if journal.append(&batch.entries).await? {
             batch.acknowledge();
         } else {
-            if has_message {
-                batch.entries.remove(message_at);
-            }
+            batch.entries.drain(taken);
             // The function first receives the records that came in between.
             self.scheduler.put_back(batch);
         }

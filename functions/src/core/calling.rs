@@ -150,16 +150,21 @@ impl Engine {
         if let Some(limits) = self.with_index(|index| index.limits(&function)) {
             options.gates = gates(&limits, &function, key.as_deref(), &input);
         }
+        let newest = self.newest(&function);
+        let has_secret = self.secret().is_some();
         let local = match function.as_str() {
             AFTER => Some(self.version()),
             DEAD_LETTER => Some(DEAD_LETTER_VERSION),
-            _ => self.newest(&function).map(|newest| newest.0),
+            _ => newest.as_ref().map(|newest| newest.0),
         };
         let spread = spread || !options.gates.is_empty() || self.is_draining();
         let state = self.state.lock();
         let version = local.or_else(|| state.index.newest(&function));
         let is_local = local.is_some() && !spread && state.running.len() < SPREAD_FROM;
         let chosen = version.filter(|_| !is_local).and_then(|version| state.index.server(id, &function, version));
+        // Every worker serves the deployments, so a function that only others serve needs no SDK.
+        let knows_seeds = newest.map_or(version.is_some(), |(_, handler)| handler.knows_seeds);
+        options.is_seeded = has_secret && knows_seeds && state.index.reads_seeded_calls();
         drop(state);
         let owner = chosen.or(local.map(|_| self.me)).unwrap_or(WorkerId::NOBODY);
         options.is_unbound = version.is_none();

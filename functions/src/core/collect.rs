@@ -15,6 +15,7 @@ use super::engine::Engine;
 use super::history;
 use super::index::{Call, Index};
 use super::journal::Journal;
+use super::leftovers::{HELD, UNREAD};
 use super::limits::Pass;
 use super::messages::RECEIPTS;
 use super::modes::Mode;
@@ -129,7 +130,8 @@ impl Collector {
                         let is_new = cells
                             .insert((table.to_owned(), key), Cell { value, version: (number, 0), expires })
                             .is_none();
-                        let has_tag = table == FAILED || table == RECEIPTS || !table.starts_with("flexlog.");
+                        let has_tag =
+                            [FAILED, RECEIPTS, HELD, UNREAD].contains(&table) || !table.starts_with("flexlog.");
                         self.tags += u64::from(is_new && has_tag);
                     });
                 }
@@ -176,7 +178,9 @@ pub(super) fn parse_pass(key: &str) -> Option<u128> {
 /// Writes a record's cells, with `put(table, key, value, expires)`.
 fn write_cells(number: SeqNum, entry: Entry, mut put: impl FnMut(&str, String, Option<String>, u64)) {
     match entry.event {
-        Event::Write { table, key, value, .. } if table == FAILED => put(FAILED, key, value, entry.at + RESULT_MILLIS),
+        Event::Write { table, key, value, .. } if table == FAILED || table == UNREAD => {
+            put(&table, key, value, entry.at + RESULT_MILLIS);
+        }
         Event::Write { table, key, value, .. } => put(&table, key, value, 0),
         Event::Message(message) => {
             if let Some((key, value)) = message.receipt_cell() {

@@ -80,7 +80,10 @@ struct Shared {
     key: Option<String>,
     is_triggered: bool,
     hazards: Arc<Hazards>,
-    secret: Arc<std::sync::OnceLock<String>>,
+    /// See [`Ctx::seed`].
+    seed: Option<u128>,
+    /// See [`Ctx::scope`].
+    scope: Option<Id>,
     /// The context that this call hands on.
     trace: Option<Trace>,
     status: Status,
@@ -99,6 +102,10 @@ impl Ctx {
         let (id, host) = (*id, Arc::clone(&engine.host));
         let trace = head.init.options.trace.map(|trace| trace.below(id));
         let mailbox = Mutex::new(Mailbox::new(head.at));
+        let seed = engine.secret().map(|secret| hash(&["seed", &secret, &id.to_string()]));
+        // Only an id that follows from an idempotency key is the same in other applications.
+        let is_shared = head.init.options.input_hash != 0;
+        let scope = || if is_shared { Id(engine.secret_hash("scope", &id.to_string())) } else { id };
         Self {
             call: Arc::new(Shared {
                 id,
@@ -106,7 +113,8 @@ impl Ctx {
                 key: head.init.key.clone(),
                 is_triggered: head.init.options.is_triggered,
                 hazards: Arc::clone(&engine.hazards),
-                secret: Arc::clone(&engine.secret),
+                seed,
+                scope: head.init.options.is_seeded.then(scope),
                 trace,
                 status,
                 host,
@@ -208,7 +216,8 @@ impl Ctx {
         (PromiseId { id: self.call.id, position }, Op::at(self, position, decode).audited())
     }
 
-    /// Waits for the signal with this name, which may have come already. Every wait for a name gets its first value.
+    /// Waits for the signal with this name, which may have come already. Every wait for a name gets its first value,
+    /// so a loop over it makes the call stuck: use [`Ctx::receive`].
     pub fn signal<T: DeserializeOwned>(&self, name: &str) -> Op<T> {
         Op::new(self, Ok(Request::Signal(name.to_owned())), decode).audited()
     }
@@ -221,7 +230,7 @@ impl Ctx {
     }
 
     /// Takes the next message with this name, which may have come already. A wait that is dropped or cancelled before
-    /// its answer takes none.
+    /// it has returned takes none.
     pub fn receive<T: DeserializeOwned>(&self, name: &str) -> Op<T> {
         Op::new(self, Ok(Request::Receive(name.to_owned())), decode).audited()
     }
@@ -274,7 +283,13 @@ impl Ctx {
 
     /// The same in every replay, and not predictable from the call's id.
     pub(crate) fn seed(&self) -> Option<u128> {
-        self.call.secret.get().map(|secret| hash(&["seed", secret.as_str(), &self.call.id.to_string()]))
+        self.call.seed
+    }
+
+    /// How the idempotency keys of its effects begin. `None`: the call is not
+    /// [seeded](super::record::Options::is_seeded), so those and its random values follow from its id.
+    pub(crate) fn scope(&self) -> Option<Id> {
+        self.call.scope
     }
 
     /// Whether a schedule or a consumer started this call.
@@ -308,12 +323,6 @@ impl Ctx {
         Ok(())
     }
 
-    /// Logs that an operation is invalid, since a function that does not await it never sees the error.
-    fn refuse(&self, error: Error) -> Error {
-        tracing::warn!(id = %self.call.id, %error, "an operation of a call is refused");
-        error
-    }
-
     /// The W3C `traceparent` for this call's outgoing requests, if its caller sent one.
     #[must_use]
     pub fn traceparent(&self) -> Option<String> {
@@ -326,12 +335,13 @@ impl Ctx {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.mailbox().now)
     }
 
-    /// A pseudorandom number that is the same in a replay. It follows from the call's id, so it is not a secret.
+    /// A pseudorandom number that is the same in a replay. It follows from the call's secret seed.
     #[must_use]
     pub fn random(&self) -> u64 {
         let mut mailbox = self.mailbox();
         mailbox.draws += 1;
-        hash(&["random", &self.call.id.to_string(), &mailbox.draws.to_string()]) as u64
+        let source = self.call.scope.and(self.call.seed).map_or(self.call.id, Id);
+        hash(&["random", &source.to_string(), &mailbox.draws.to_string()]) as u64
     }
 }
 

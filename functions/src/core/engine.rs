@@ -126,7 +126,7 @@ impl State {
 pub(crate) struct Engine {
     pub me: WorkerId,
     /// See [`Engine::load_secret`].
-    pub(super) secret: Arc<std::sync::OnceLock<String>>,
+    pub(super) secret: std::sync::OnceLock<String>,
     pub host: Arc<dyn Host>,
     pub log: Arc<dyn Log>,
     pub store: Arc<dyn Store>,
@@ -154,7 +154,7 @@ impl Engine {
     ) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self {
             me: WorkerId(host.random()),
-            secret: Arc::default(),
+            secret: std::sync::OnceLock::new(),
             host,
             log,
             store,

@@ -18,6 +18,7 @@ use super::calling::CallError;
 use super::collect::RESULT_MILLIS;
 use super::diagnosis::Diagnosis;
 use super::engine::Engine;
+use super::outside::Cell;
 use super::record::{Answer, Event, Id, Init, Pin, Summary, TimelineItem, preview, tags};
 use super::state::RESULTS;
 use crate::Error;
@@ -247,14 +248,27 @@ impl Engine {
     }
 
     async fn stored_call(&self, id: Id) -> Option<Ended> {
-        let get = async |table: &str, key: &str| self.get(table, key, SeqNum::MIN).await.0;
+        let pointer = self.cell_of_end(id).await?;
+        let key = format!("{}{id}", key_prefix(pointer.expires.checked_sub(RESULT_MILLIS)?));
+        Ended::of_cell(&key, &self.get(ENDED, &key, SeqNum::MIN).await.0?.value?)
+    }
+
+    async fn cell_of_end(&self, id: Id) -> Option<Cell> {
         let id = id.to_string();
-        let pointer = match get(RESULTS, &id).await {
-            Some(result) => result,
-            None => get(CALLEES, &id).await?,
-        };
-        let key = key_prefix(pointer.expires.checked_sub(RESULT_MILLIS)?) + &id;
-        Ended::of_cell(&key, &get(ENDED, &key).await?.value?)
+        match self.get(RESULTS, &id, SeqNum::MIN).await.0 {
+            Some(result) => Some(result),
+            None => self.get(CALLEES, &id, SeqNum::MIN).await.0,
+        }
+    }
+
+    /// The number of the record that has ended a call, for a day.
+    pub(super) async fn end_number(&self, id: Id) -> Result<Option<SeqNum>, CallError> {
+        let (entries, _) = self.entries(&tags::journal(id), SeqNum::MIN).await?;
+        let end = entries.iter().find(|(_, entry)| entry.id == id && matches!(entry.event, Event::End { .. }));
+        match end {
+            Some((number, _)) => Ok(Some(*number)),
+            None => Ok(self.cell_of_end(id).await.map(|cell| cell.version.0)),
+        }
     }
 
     /// The function that a call's caller asked for. `None` if the call ended without a stored summary.

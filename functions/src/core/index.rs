@@ -20,7 +20,7 @@ use super::limits::{self, Gate, Numbered, Pass};
 use super::modes::Modes;
 use super::record::{Beat, Entry, Event, Id, Init, Parked, Pin, Waiting, WorkerId, queue_of};
 use super::settings::Space;
-use super::triggers::dead_letter::Policy;
+use super::triggers::dead_letter::{DEAD_LETTER, Policy, SEEDS_VERSION};
 
 /// An unfinished call.
 #[derive(Clone, Debug)]
@@ -461,6 +461,11 @@ impl Index {
 
     pub fn workers(&self) -> usize {
         self.workers.count()
+    }
+
+    /// Whether all live workers can read the records of [seeded](super::record::Options::is_seeded) calls.
+    pub fn reads_seeded_calls(&self) -> bool {
+        self.workers.all_serve(DEAD_LETTER, SEEDS_VERSION)
     }
 
     /// Whether a call holds its key, or has none.

@@ -5,13 +5,16 @@
 
 mod snapshot;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use flexlog_protocol::SeqNum;
+use futures::FutureExt;
 
 pub(super) use self::snapshot::{Input, Snapshot, Step};
 use super::diagnosis::{Diagnosis, MAX_ANSWER_BYTES, WARNING};
 use super::engine::Engine;
+use super::leftovers::{HELD, Held};
 use super::outside::{Cell, NotAppended};
 use super::record::{
     Answer, Entry, Event, Id, Parked, Pin, Signature, Summary, TimelineItem, WorkerId, numbers, preview, tags,
@@ -64,6 +67,10 @@ pub(super) struct Journal {
     pub ended: Option<Answer>,
     /// The call only repeats a stored result, which has this input hash.
     pub repeats: Option<u64>,
+    /// See [`Journal::load_held`]. `None`: they are not loaded.
+    pub held: Option<Held>,
+    /// The cells of unread messages that need not be appended with the end.
+    pub written_ahead: HashSet<String>,
     has_snapshot: bool,
 }
 
@@ -88,6 +95,8 @@ impl Journal {
             is_lost: false,
             ended: None,
             repeats: None,
+            held: None,
+            written_ahead: HashSet::new(),
             has_snapshot: false,
         })
     }
@@ -168,13 +177,13 @@ impl Journal {
     }
 
     /// The last records, which must be appended together.
-    pub fn ending(&self, answer: Answer) -> Result<Vec<Entry>, Stop> {
-        self.ending_with(answer, Vec::new())
+    pub async fn ending(&mut self, answer: Answer) -> Result<Vec<Entry>, Stop> {
+        self.ending_with(answer, Vec::new()).await
     }
 
     /// As [`Journal::ending`], in an append that also has these warnings.
-    pub fn ending_with(&self, answer: Answer, warnings: Vec<String>) -> Result<Vec<Entry>, Stop> {
-        let mut entries = Vec::new();
+    pub async fn ending_with(&mut self, answer: Answer, warnings: Vec<String>) -> Result<Vec<Entry>, Stop> {
+        let mut entries = if self.body.inbox.count > 0 { self.leave_messages().boxed().await? } else { Vec::new() };
         if let Err(error) = &answer
             && self.repeats.is_none()
             && !self.is_lost
@@ -252,7 +261,8 @@ impl Journal {
                 self.head.stack = None;
             }
             Event::End { answer, .. } if entry.id == self.id => self.ended = Some(answer.clone()),
-            Event::Answered { .. } if self.ended.is_some() => return,
+            Event::Answered { .. } | Event::Message(_) if self.ended.is_some() => return,
+            Event::Write { table, .. } if table == HELD => self.held = None,
             Event::Admitted { .. } => {
                 self.head.entered.push(number.to_raw());
                 self.takeovers = 0;
@@ -331,7 +341,7 @@ impl Journal {
     }
 
     async fn append_pin(&mut self, mut pin: Pin) -> Result<bool, Stop> {
-        pin.has_messages |= !self.body.inbox.is_unused();
+        pin.has_messages |= !self.body.inbox.is_unused() && !pin.init.options.is_seeded;
         if !self.is_pinned() {
             pin.snapshot = self.body.last;
             self.save().await?;

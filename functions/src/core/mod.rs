@@ -16,6 +16,7 @@ pub(crate) mod index;
 mod journal;
 pub(crate) mod json;
 mod lanes;
+pub(crate) mod leftovers;
 pub(crate) mod limits;
 pub(crate) mod log_store;
 mod messages;

@@ -62,7 +62,7 @@ impl Reader {
     }
 
     /// The journal as of now, without its operations. `None`: the call has ended, or is unknown.
-    pub async fn read(&mut self) -> Option<&Journal> {
+    pub async fn read(&mut self) -> Option<&mut Journal> {
         let mut known = self.journal.take();
         planted_bug!(LoadsForEachMessage => known = None);
         let is_current = match &mut known {
@@ -80,6 +80,6 @@ impl Reader {
         }
         self.engine.state.lock().recipients.set_bytes(self.id, bytes);
         *self.journal = known;
-        self.journal.as_ref()
+        self.journal.as_mut()
     }
 }

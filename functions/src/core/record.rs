@@ -30,6 +30,8 @@ const FORMAT: u8 = 3;
 const SIGNAL_FORMAT: u8 = 4;
 /// The same with messages. The pins of a call with messages have it too.
 const MESSAGE_FORMAT: u8 = 5;
+/// The same for the first record and the pins of a [seeded](Options::is_seeded) call.
+const SEEDED_FORMAT: u8 = 6;
 /// The maximum size of a value with its key, an input or a result: 1 MiB, less space for the rest of the record.
 pub(crate) const MAX_VALUE_BYTES: usize = flexlog_protocol::limits::MAX_RECORD_BYTES - 4096;
 
@@ -235,6 +237,21 @@ pub(crate) struct Message {
     /// Tells it from the other messages of its recipient.
     pub key: u64,
     pub receipt: Option<Receipt>,
+    /// Only the record has it, in its trailer.
+    #[serde(skip)]
+    pub route: Route,
+}
+
+/// How a message has reached its call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) enum Route {
+    /// It was sent to the call's id.
+    #[default]
+    Call,
+    /// It was sent to the call's key.
+    Key,
+    /// An earlier call of the key has [left](super::leftovers) it.
+    Held,
 }
 
 /// Says that the message with an idempotency key was sent.
@@ -291,6 +308,9 @@ pub(crate) struct Options {
     pub trace: Option<Trace>,
     /// The limits that it must pass, in order.
     pub gates: Vec<Gate>,
+    /// Its random values and its effects' keys follow from the application's secret. The record's format says so.
+    #[serde(skip)]
+    pub is_seeded: bool,
 }
 
 /// The queue of a key. Functions whose names are equal up to the last dot share their queues.
@@ -379,7 +399,7 @@ pub(crate) struct Pin {
     /// Where the function was when it got stuck.
     #[serde(skip)]
     pub stack: Option<String>,
-    /// The call has been sent a message. The record's format says so.
+    /// The call has been sent a message, and is not seeded. The record's format says so.
     #[serde(skip)]
     pub has_messages: bool,
 }
@@ -471,7 +491,8 @@ impl Entry {
     }
 
     fn format(&self) -> u8 {
-        match self.event {
+        match &self.event {
+            Event::Init(init) | Event::Pin(Pin { init, .. }) if init.options.is_seeded => SEEDED_FORMAT,
             Event::Signal { .. } | Event::Progress { progress: Progress::Signal { .. }, .. } => SIGNAL_FORMAT,
             Event::Message(_) | Event::Pin(Pin { has_messages: true, .. }) => MESSAGE_FORMAT,
             _ => FORMAT,
@@ -498,10 +519,16 @@ impl Entry {
                 }
                 entry
             }),
+            Some((&SEEDED_FORMAT, entry)) => trailer::decode(entry).map(|mut entry| {
+                if let Event::Init(init) | Event::Pin(Pin { init, .. }) = &mut entry.event {
+                    init.options.is_seeded = true;
+                }
+                entry
+            }),
             Some((1 | 2, entry)) => legacy::decode(entry),
             Some((format, _)) => {
                 return Err(format!(
-                    "the log has records of format {format}, and this program knows {MESSAGE_FORMAT}: use a newer one"
+                    "the log has records of format {format}, and this program knows {SEEDED_FORMAT}: use a newer one"
                 ));
             }
             None => return Err("the application's color has an empty record: does another program use it?".to_owned()),
@@ -549,9 +576,16 @@ mod tests {
         let signal = Entry { event: Event::Signal { name: "a".into(), value: "5".into() }, ..end };
         assert_eq!(&*signal.record(false).payload, [4, 9, 7, 15, 1, b'a', 1, b'5']);
         let receipt = Some(Receipt { key: 3, call: Id(7) });
-        let message = Message { name: "a".into(), value: "5".into(), key: 2, receipt };
+        let message = Message { name: "a".into(), value: "5".into(), key: 2, receipt, route: Route::Call };
+        let for_key = Entry { event: Event::Message(Message { route: Route::Key, ..message.clone() }), ..signal };
         let message = Entry { event: Event::Message(message), ..signal };
         assert_eq!(&*message.record(false).payload, [5, 9, 7, 16, 1, b'a', 1, b'5', 2, 1, 3, 7]);
-        assert!(Entry::of(&[6, 0]).unwrap_err().contains("format 6, and this program knows 5: use a newer one"));
+        assert_eq!(&for_key.record(false).payload[12..], [0, 0, 0, 0, 1]);
+        assert_eq!(Entry::of(&for_key.record(false).payload), Ok(for_key));
+        let seeded = [6, 9, 7, 0, 1, b'f', 1, 0, 1, b'5', 8, 0, 1, 0, 0, 0, 0, 0, 0, 0];
+        let init = Entry::of(&seeded).unwrap();
+        assert!(matches!(&init.event, Event::Init(init) if init.options.is_seeded), "{init:?}");
+        assert_eq!(&*init.record(false).payload, seeded);
+        assert!(Entry::of(&[7, 0]).unwrap_err().contains("format 7, and this program knows 6: use a newer one"));
     }
 }

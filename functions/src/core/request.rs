@@ -140,6 +140,20 @@ impl Request {
         )
     }
 
+    /// Whether it takes place even if it is not awaited, so that its refusal could go unnoticed.
+    pub fn is_change(&self) -> bool {
+        use Request::{Append, Call, Invalid, SendMessage, SendSignal, Write};
+        matches!(
+            self,
+            Write { .. }
+                | Append { .. }
+                | SendSignal { .. }
+                | SendMessage { .. }
+                | Call { waits: false, .. }
+                | Invalid(_)
+        )
+    }
+
     /// The part that must be the same in a replay.
     pub fn signature(&self) -> Signature {
         self.signature_with(|json| Cow::Owned(value_hash(json).to_string()))

@@ -157,14 +157,15 @@ impl Engine {
         }
     }
 
+    pub(super) fn secret(&self) -> Option<String> {
+        // A worker that starts takes calls over before it has loaded the secret.
+        let in_index = || self.settings(SECRET).into_iter().find(|(name, _)| name == SECRET).map(|(_, value)| value);
+        self.secret.get().cloned().or_else(in_index)
+    }
+
     /// A hash that is the same at every worker and after a restore, and that others cannot predict.
     pub(super) fn secret_hash(&self, purpose: &str, subject: &str) -> u128 {
-        if let Some(secret) = self.secret.get() {
-            return hash(&[purpose, secret, subject]);
-        }
-        // A worker that starts takes calls over before it has loaded the secret.
-        let secret = self.settings(SECRET).into_iter().find(|(name, _)| name == SECRET).unwrap_or_default().1;
-        hash(&[purpose, &secret, subject])
+        hash(&[purpose, &self.secret().unwrap_or_default(), subject])
     }
 
     /// This worker's view of the settings whose names begin with `prefix`.

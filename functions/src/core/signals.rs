@@ -20,7 +20,7 @@ use super::index::Index;
 use super::journal::{Journal, Stop};
 use super::json::value_hash;
 use super::recipients::Reader;
-use super::record::{Answer, Event, Id, Message, Progress, check_size, tags};
+use super::record::{Answer, Event, Id, Message, Progress, Route, check_size, tags};
 use crate::{Error, Target};
 
 const MAX_NAME_BYTES: usize = 256;
@@ -43,6 +43,12 @@ pub enum Recipient {
     },
 }
 
+impl Recipient {
+    pub(super) fn route(&self) -> Route {
+        if matches!(self, Self::Call(_)) { Route::Call } else { Route::Key }
+    }
+}
+
 impl From<Id> for Recipient {
     fn from(id: Id) -> Self {
         Self::Call(id)
@@ -56,9 +62,17 @@ impl<I, O> From<Target<I, O>> for Recipient {
 }
 
 /// What a function sends to a call.
+#[derive(Clone)]
 pub(super) enum Sent {
-    Signal { name: String, value: String },
-    Message(Message),
+    Signal {
+        name: String,
+        value: String,
+    },
+    /// No attempt has appended it below the number `since`.
+    Message {
+        message: Message,
+        since: SeqNum,
+    },
 }
 
 pub(super) fn check_name(kind: &str, name: &str) -> Result<(), Error> {
@@ -191,8 +205,8 @@ pub(super) async fn inherit(journal: &mut Journal, delayed: Id) -> Result<(), St
 /// replay.
 pub(super) async fn send_once(task: Task, to: Recipient, sent: Sent) -> Result<Answer, Stop> {
     let engine = &task.engine;
-    let journaled = if let Some(Progress::Signal { to }) = task.progress { Some(to) } else { None };
-    planted_bug!(ForgetsRecipient => let journaled = None);
+    let mut journaled = if let Some(Progress::Signal { to }) = task.progress { Some(to) } else { None };
+    planted_bug!(ForgetsRecipient => journaled = None);
     let outcome = loop {
         let found = match journaled {
             Some(id) => Ok(id),
@@ -201,10 +215,13 @@ pub(super) async fn send_once(task: Task, to: Recipient, sent: Sent) -> Result<A
         match found {
             Ok(id) => {
                 task.status.set_note(None);
-                if journaled.is_none() {
+                if journaled.take().is_none() {
                     task.record(Progress::Signal { to: id }).await;
                 }
-                break send_detached(engine, id, sent).await;
+                match send_detached(engine, id, sent.clone()).await {
+                    Ok(false) => {}
+                    outcome => break outcome.map(drop),
+                }
             }
             Err(CallError::Unavailable(why)) => {
                 task.status.set_note(Some(why));
@@ -220,14 +237,14 @@ pub(super) async fn send_once(task: Task, to: Recipient, sent: Sent) -> Result<A
 }
 
 /// Sends in a task of its own. An attempt polls no operation while it waits for its handler, and all other senders
-/// would wait as long for their turn with the recipient.
-async fn send_detached(engine: &Arc<Engine>, id: Id, sent: Sent) -> Result<(), CallError> {
+/// would wait as long for their turn with the recipient. Returns as [`Engine::deliver`].
+async fn send_detached(engine: &Arc<Engine>, id: Id, sent: Sent) -> Result<bool, CallError> {
     let (sender, receiver) = oneshot::channel();
     let owned = Arc::clone(engine);
     let send = async move {
         let outcome = match sent {
-            Sent::Signal { name, value } => owned.signal_call(id, &name, &value).await,
-            Sent::Message(message) => owned.post(id, &message).await.map(drop),
+            Sent::Signal { name, value } => owned.signal_call(id, &name, &value).await.map(|()| true),
+            Sent::Message { message, since } => owned.deliver(id, &message, since).await,
         };
         // The attempt may have ended.
         _ = sender.send(outcome);

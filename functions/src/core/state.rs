@@ -49,13 +49,18 @@ impl Engine {
 
     /// The newest value of a key.
     pub(super) async fn read_now(&self, table: &str, key: &str) -> Result<Option<String>, Stop> {
+        Ok(self.read_numbered(table, key).await?.map(|(_, value)| value))
+    }
+
+    /// The newest value of a key, with the number of its record.
+    pub(super) async fn read_numbered(&self, table: &str, key: &str) -> Result<Option<(SeqNum, String)>, Stop> {
         let last = self.log.last(&tags::object(table, key), SeqNum::MAX).await;
         let least = if let Last::Trimmed(point) = last { point.above() } else { SeqNum::MIN };
         let (cell, floor) = self.get(table, key, least).await;
         let is_newer = |number| number >= floor && cell.as_ref().is_none_or(|cell| cell.version < (number, 0));
         match last {
-            Last::Record(number, payload) if is_newer(number) => written(&payload),
-            _ => Ok(cell.and_then(|cell| cell.value)),
+            Last::Record(number, payload) if is_newer(number) => Ok(written(&payload)?.map(|value| (number, value))),
+            _ => Ok(cell.and_then(|cell| Some((cell.version.0, cell.value?)))),
         }
     }
 

@@ -206,7 +206,10 @@ impl Worker {
         let start = Arc::new(move |ctx, input| start(ctx, input).boxed());
         let versions = self.config.handlers.entry(name.to_owned()).or_default();
         if versions
-            .insert(self.version.unwrap_or(1), Handler { is_keyed, is_replaced: false, check: fits::<I>, start })
+            .insert(
+                self.version.unwrap_or(1),
+                Handler { is_keyed, is_replaced: false, knows_seeds: true, check: fits::<I>, start },
+            )
             .is_some()
         {
             self.refused

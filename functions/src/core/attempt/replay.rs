@@ -10,6 +10,7 @@ use flexlog_protocol::SeqNum;
 
 use super::cancellation::{Branches, Cancellation};
 use super::function::{Function, Turn};
+use super::signal_loops::SignalLoops;
 use crate::Error;
 use crate::core::context::{Ctx, Delivery, Requested};
 use crate::core::journal::{Input, Journal, Snapshot, Step, Stop, TURN};
@@ -41,6 +42,8 @@ pub(super) enum Command {
     Cancel(u32),
     /// An answer to this promise would be ignored from now on.
     ClosePromise(u32),
+    /// The function has dropped this answered operation unread. If that has taken a message, another wait gets it.
+    ReturnMessage(u32),
     /// The function has returned, so its effects get no retries.
     StopRetries,
 }
@@ -93,8 +96,7 @@ pub(super) struct Replay {
     /// Tells this call from all others. An idempotency key may give a later call the same id.
     origin: String,
     order: Order,
-    /// The signals that the function has received, as [`Wait::what`].
-    received_signals: HashSet<String>,
+    signal_loops: SignalLoops,
     /// The open waits for messages, by [`Wait::what`].
     receivers: HashMap<String, usize>,
     commands: Vec<Command>,
@@ -104,7 +106,7 @@ fn mismatch(how: std::fmt::Arguments<'_>) -> Stop {
     Stop::Stuck(format!("its code does not match its journal: {how}"))
 }
 
-fn fnv1a(text: &str) -> u32 {
+pub(super) fn fnv1a(text: &str) -> u32 {
     text.bytes().fold(0x811C_9DC5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
@@ -147,7 +149,7 @@ impl Replay {
             callees: HashMap::new(),
             origin,
             order: Order::default(),
-            received_signals: HashSet::new(),
+            signal_loops: SignalLoops::default(),
             receivers: HashMap::new(),
             commands: Vec::new(),
         }
@@ -247,6 +249,7 @@ impl Replay {
             && is_exhausted
             && self.next_position >= self.horizon
             && !self.order.is_in_doubt()
+            && !self.signal_loops.is_in_doubt()
             && self.cancellation != Cancellation::Pending;
         let turn = self.function.poll(journal, &self.ctx, task)?;
         if matches!(turn, Turn::Blocked) && std::mem::take(&mut self.is_probe_due) {
@@ -318,6 +321,13 @@ impl Replay {
         }
         if std::mem::take(&mut mailbox.has_returned) {
             self.commands.push(Command::StopRetries);
+        }
+        self.commands.extend(std::mem::take(&mut mailbox.unread).into_iter().rev().map(Command::ReturnMessage));
+        // A function that fails claims no success, and drops operations that it would have awaited.
+        if !matches!(self.function.result(), Some(Err(_)))
+            && let Some(why) = mailbox.unseen_refusal(self.function.result().is_some())
+        {
+            return Err(Stop::Stuck(why));
         }
         drop(mailbox);
         let made = self.next_position..self.next_position + requested.len() as u32;
@@ -397,6 +407,14 @@ impl Replay {
                 signature.what
             )));
         }
+        if let Some(name) = self.signal_loops.add(&request, &signature.what)
+            && position >= self.horizon
+        {
+            return Err(Stop::Stuck(format!(
+                "it waits in a loop for the signal '{name}', which has only one value: take each value with `receive`, \
+                 or keep the one in a variable. Then retry it on that version with `--from`, or kill it"
+            )));
+        }
         let once = match &request {
             Request::Run { name, .. } => {
                 self.check_order(position, name, signature.fingerprint, body)?;
@@ -451,7 +469,7 @@ impl Replay {
     }
 
     fn check_signal_is_new(&self, name: &str, what: &str) {
-        if self.received_signals.contains(what) {
+        if self.signal_loops.has_delivered(what) {
             self.ctx.reporter().warn(&format!(
                 "it waits again for the signal '{name}', and gets the same value: to take each value once, use \
                  `receive`, and send messages"
@@ -490,7 +508,7 @@ impl Replay {
         let hash = fnv1a(name);
         let count = self.effects.entry(hash).or_default();
         *count += 1;
-        format!("{}-{hash:08x}-{}", self.ctx.id(), *count - 1)
+        format!("{}-{hash:08x}-{}", self.ctx.scope().unwrap_or(self.ctx.id()), *count - 1)
     }
 
     /// Fails if the journal has an open operation that the function has not made.
@@ -560,7 +578,7 @@ impl Replay {
         if let Some(Wait { kind: WaitKind::Signal, what, .. }) = &wait
             && answer.is_ok()
         {
-            self.received_signals.insert(what.clone());
+            self.signal_loops.on_signal(position, what);
         }
         self.branches.on_answer(position, answer.is_ok());
         // Any failure stands for the cancellation, since the compensation that follows it must work.
@@ -570,6 +588,7 @@ impl Replay {
     }
 
     fn hand_over(&mut self, position: u32, answer: Answer, now: Option<u64>, is_cancellation: bool) {
+        self.signal_loops.begin_turn(position);
         let mut mailbox = self.ctx.mailbox();
         planted_bug!(CancelIsLost => mailbox.saw_cancellation |= is_cancellation);
         self.is_probe_due = self.cancellation != Cancellation::NotAsked && mailbox.forwarded_cancellations.is_none();

@@ -28,12 +28,13 @@ use crate::Error;
 use crate::core::calling::NewCall;
 use crate::core::effect::Tries;
 use crate::core::engine::Engine;
-use crate::core::journal::{Journal, Stop};
+use crate::core::inbox::RETURN;
+use crate::core::journal::{BARRIER, Journal, Stop};
 use crate::core::lanes::append_once;
 use crate::core::millis;
 use crate::core::modes::{Mode, Modes};
 use crate::core::outside::{Cell, Foreign};
-use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Message, Progress, Signature, hash};
+use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Message, Progress, Route, Signature, hash};
 use crate::core::request::Request;
 use crate::core::scan::ScanCache;
 use crate::core::signals::{Sent, send_once};
@@ -58,9 +59,26 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Whether the three records that may end a failed call fit into the same append.
-    pub fn has_space_for_failure(&self) -> bool {
+    /// Whether three large records fit into the same append.
+    fn is_small(&self) -> bool {
         self.entries.iter().map(|entry| 1024 + entry.encoded_len()).sum::<usize>() < MAX_TOKEN_BYTES / 8
+    }
+
+    fn returns_message(&self) -> bool {
+        let is_return = |event: &Event| matches!(event, Event::Step { signature, .. } if signature.what == RETURN);
+        self.entries.iter().any(|entry| is_return(&entry.event))
+    }
+
+    /// Whether the call's end can be in the same append. A refusal must first be delivered, to see if it is awaited.
+    pub fn may_precede_end(&self, result: &Answer, journal: &Journal) -> bool {
+        let has_failure = self.entries.iter().any(|entry| matches!(entry.event, Event::Step { answer: Err(_), .. }));
+        let has_space = journal.body.inbox.count == 0 && (result.is_ok() || self.is_small());
+        self.entries.is_empty() || has_space && !has_failure && !self.returns_message()
+    }
+
+    /// Whether the same append can begin by taking a message.
+    pub fn may_follow_message(&self) -> bool {
+        self.is_small() && !self.returns_message()
     }
 
     pub fn acknowledge(self) {
@@ -247,6 +265,12 @@ impl Scheduler {
                 }
                 Command::Cancel(position) => self.cancel(position),
                 Command::ClosePromise(position) => self.close_promise(position, journal),
+                Command::ReturnMessage(position) if journal.body.inbox.has_taken(position) => {
+                    planted_bug!(KeepsAbandoned => continue);
+                    let (signature, answer) = (Signature::of_runtime(RETURN), Ok(position.to_string()));
+                    self.log(Event::Step { position: BARRIER, signature, answer });
+                }
+                Command::ReturnMessage(_) => {}
                 Command::StopRetries if self.stops_retries => {}
                 Command::StopRetries => {
                     self.stops_retries = true;
@@ -398,15 +422,28 @@ impl Scheduler {
         }
     }
 
-    /// The step that gives the oldest wanted message to the first wait for it. It holds only directly after the
+    pub fn awaits_messages(&self) -> bool {
+        !self.message_waits.is_empty()
+    }
+
+    /// The records that give the oldest wanted message to the first wait for it. They hold only directly after the
     /// journal's last record, since any other may end that wait.
-    pub fn next_message(&self, journal: &Journal) -> Option<Entry> {
-        let ready = self.message_waits.iter().filter_map(|(position, (name, signature))| {
-            let (number, message) = journal.body.inbox.oldest(name)?;
-            Some((*number, *position, signature, message))
-        });
-        let (_, position, signature, message) = ready.min_by_key(|(number, position, ..)| (*number, *position))?;
-        Some(journal.entry(Event::Step { position, signature: signature.clone(), answer: Ok(message.value.clone()) }))
+    pub async fn take_message(&mut self, journal: &mut Journal) -> Result<Vec<Entry>, Stop> {
+        let mut names = BTreeSet::new();
+        let mut oldest: Option<(u64, u32, &Signature, Message)> = None;
+        for (position, (name, signature)) in &self.message_waits {
+            if names.insert(name)
+                && let Some((number, message)) = journal.next_message(name).await?
+                && oldest.as_ref().is_none_or(|(known, ..)| number < *known)
+            {
+                oldest = Some((number, *position, signature, message));
+            }
+        }
+        let Some((_, position, signature, message)) = oldest else { return Ok(Vec::new()) };
+        let step = Event::Step { position, signature: signature.clone(), answer: Ok(message.value.clone()) };
+        let mut entries = if message.route == Route::Held { journal.adopt(message)? } else { Vec::new() };
+        entries.push(journal.entry(step));
+        Ok(entries)
     }
 
     /// Whether the queue begins with a signal or a message, and the log still lacks an earlier callee, which may be its
@@ -484,8 +521,10 @@ impl Scheduler {
             }
             Request::SendSignal { to, name, value } => send_once(task, to, Sent::Signal { name, value }).boxed(),
             Request::SendMessage { to, name, value } => {
-                let message = Message { name, value, key: hash(&[&once]) as u64, receipt: None };
-                send_once(task, to, Sent::Message(message)).boxed()
+                let message = Message { name, value, key: hash(&[&once]) as u64, receipt: None, route: to.route() };
+                let since =
+                    SeqNum::from_raw(if task.progress.is_some() { journal.head.number } else { journal.body.last });
+                send_once(task, to, Sent::Message { message, since }).boxed()
             }
             Request::SleepUntil(until) => self.sleep(task, until).boxed(),
             Request::Sleep(duration) => {

@@ -1,8 +1,9 @@
 //! The state that a function and its attempt share: requests go one way, and answers the other.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::task::{Poll, Waker};
 
+use crate::Error;
 use crate::core::record::Answer;
 use crate::core::request::Request;
 
@@ -49,6 +50,14 @@ pub(in crate::core) struct Mailbox {
     /// The requests and the drops since the attempt last took them.
     pub requested: Vec<Requested>,
     pub dropped: Vec<u32>,
+    /// The operations that the function has dropped after their answer, without reading that.
+    pub unread: BTreeSet<u32>,
+    /// The [changes](Request::is_change) that have no answer, and that the function has not awaited.
+    unawaited: HashSet<u32>,
+    /// The errors of such changes, until the function receives them.
+    refusals: BTreeMap<u32, Error>,
+    /// The error of an invalid operation that the function has dropped without awaiting it.
+    pub dropped_refusal: Option<Error>,
     /// The operations that the function was awaiting, and has dropped or no longer polls.
     pub losers: Vec<u32>,
     /// A handler's function has returned, and waits only for its effects.
@@ -92,6 +101,9 @@ impl Mailbox {
     pub fn request(&mut self, request: Request, is_shielded: bool) -> u32 {
         let position = self.next_position;
         self.next_position += 1;
+        if request.is_change() {
+            self.unawaited.insert(position);
+        }
         self.requested.push(Requested { position, request, is_shielded });
         self.slots.insert(position, Slot::Open(None));
         position
@@ -134,10 +146,35 @@ impl Mailbox {
 
     pub fn abandon(&mut self, position: u32) {
         let Some(slot) = self.slots.remove(&position) else { return };
+        if matches!(slot, Slot::Answered(_)) {
+            self.unread.insert(position);
+        }
         self.dropped.push(position);
         if matches!(slot, Slot::Open(Some(_))) {
             self.losers.push(position);
         }
+    }
+
+    /// Describes a refused change whose error the function can no longer receive.
+    pub fn unseen_refusal(&self, has_returned: bool) -> Option<String> {
+        if let Some(error) = &self.dropped_refusal {
+            return Some(format!(
+                "an operation that it does not await is refused: {error}. Correct or await it, and retry the call on \
+                 that version"
+            ));
+        }
+        let (position, error) = self.refusals.iter().find(|(at, _)| has_returned || !self.slots.contains_key(*at))?;
+        Some(format!(
+            "its operation {position}, which it does not await, is refused: {error}. Retry the call with `--from \
+             {position}`, and to go on without the operation add `--answer null`"
+        ))
+    }
+
+    /// The next answer to a submitted operation.
+    pub fn next_delivery(&mut self) -> Option<Delivery> {
+        let delivery = self.deliveries.pop_front()?;
+        self.refusals.remove(&delivery.position);
+        Some(delivery)
     }
 
     /// Takes the waker of an awaited operation. It is [unpolled](Mailbox::is_unpolled) until the next poll.
@@ -157,6 +194,11 @@ impl Mailbox {
     /// Hands an answer over, unless the operation was dropped or already has one. Returns the waker to call.
     pub fn deliver(&mut self, delivery: Delivery) -> Option<Waker> {
         self.now = delivery.now;
+        if self.unawaited.remove(&delivery.position)
+            && let Err(error) = &delivery.answer
+        {
+            self.refusals.insert(delivery.position, error.clone());
+        }
         let slot = self.slots.get_mut(&delivery.position)?;
         match slot {
             Slot::Open(waker) => {
@@ -175,6 +217,8 @@ impl Mailbox {
 
     pub fn poll(&mut self, position: u32, waker: &Waker) -> Poll<Answer> {
         self.set_aside.remove(&position);
+        self.unawaited.remove(&position);
+        self.refusals.remove(&position);
         if let Some(Slot::Answered(delivery)) = self.slots.remove(&position) {
             if delivery.is_cancellation {
                 match &mut self.forwarded_cancellations {

@@ -24,7 +24,7 @@ enum State {
     Finished,
 }
 
-/// An operation that has begun. It need not be awaited.
+/// An operation that has begun. It need not be awaited, but its refusal then makes the call stuck.
 #[must_use = "the operation has begun, but its outcome is unknown until it is awaited"]
 pub struct Op<T> {
     ctx: Ctx,
@@ -38,7 +38,7 @@ impl<T> Op<T> {
     pub(super) fn new(ctx: &Ctx, request: Result<Request, Error>, decode: Decode<T>) -> Self {
         let state = match request.and_then(|request| request.check().map(|()| request)) {
             Ok(request) => State::Requested(ctx.mailbox().request(request, ctx.is_shielded)),
-            Err(error) => State::Invalid(ctx.refuse(error)),
+            Err(error) => State::Invalid(error),
         };
         Self { ctx: ctx.clone(), state, decode, audit: |_, _| Ok(None) }
     }
@@ -62,7 +62,7 @@ impl<T> Future for Op<T> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = match &self.state {
             State::Requested(position) => ready!(self.ctx.mailbox().poll(*position, context.waker())),
-            State::Invalid(error) => return Poll::Ready(Err(error.clone())),
+            State::Invalid(error) => Err(error.clone()),
             State::Finished => return Poll::Pending,
         };
         self.state = State::Finished;
@@ -75,8 +75,10 @@ impl<T> Future for Op<T> {
 
 impl<T> Drop for Op<T> {
     fn drop(&mut self) {
-        if let State::Requested(position) = self.state {
-            self.ctx.mailbox().abandon(position);
+        match &self.state {
+            State::Requested(position) => self.ctx.mailbox().abandon(*position),
+            State::Invalid(error) => self.ctx.mailbox().dropped_refusal = Some(error.clone()),
+            State::Finished => {}
         }
     }
 }

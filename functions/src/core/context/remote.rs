@@ -86,13 +86,18 @@ impl Ctx {
 
     /// Begins an operation whose answer comes from [`Ctx::next_delivery`]. Even an invalid one takes the next position.
     pub(crate) fn submit(&self, request: Request, is_shielded: bool) -> u32 {
-        let request = request.check().map_or_else(|error| Request::Invalid(self.refuse(error)), |()| request);
+        let request = request.check().map_or_else(Request::Invalid, |()| request);
         self.mailbox().submit(request, is_shielded)
     }
 
-    /// Drops a submitted operation.
+    /// Drops a submitted operation. One that has taken a message returns it.
     pub(crate) fn abandon(&self, position: u32) {
-        self.mailbox().abandon(position);
+        let mut mailbox = self.mailbox();
+        // A handler of an earlier revision may also drop the winner of a race.
+        if !mailbox.expects(position) && self.scope().is_some() {
+            mailbox.unread.insert(position);
+        }
+        mailbox.abandon(position);
     }
 
     /// Reports that the function has received a [`Delivery`] with `is_cancellation`.
@@ -147,7 +152,7 @@ impl Ctx {
     pub(crate) async fn next_delivery(&self) -> Delivery {
         poll_fn(|context| {
             let mut mailbox = self.mailbox();
-            let delivery = mailbox.deliveries.pop_front();
+            let delivery = mailbox.next_delivery();
             if delivery.is_none() {
                 mailbox.receiver = Some(context.waker().clone());
             }

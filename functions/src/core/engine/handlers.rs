@@ -12,7 +12,7 @@ use crate::core::calling::{AFTER, after, key_mismatch};
 use crate::core::context::Ctx;
 use crate::core::journal::Stop;
 use crate::core::record::{Answer, Init};
-use crate::core::triggers::dead_letter::{self, DEAD_LETTER, DEAD_LETTER_VERSION, MESSAGES_VERSION};
+use crate::core::triggers::dead_letter::{self, DEAD_LETTER, DEAD_LETTER_VERSION, MESSAGES_VERSION, SEEDS_VERSION};
 
 type Start = Arc<dyn Fn(Ctx, String) -> BoxFuture<'static, Answer> + Send + Sync>;
 
@@ -22,6 +22,8 @@ pub(crate) struct Handler {
     pub is_keyed: bool,
     /// A later deployment has replaced it. If it is still the newest version, only calls from other functions start.
     pub is_replaced: bool,
+    /// Its code can run [seeded](crate::core::record::Options::is_seeded) calls.
+    pub knows_seeds: bool,
     /// Checks that JSON is a valid input.
     pub check: fn(&str) -> Result<(), String>,
     pub start: Start,
@@ -55,7 +57,9 @@ impl Engine {
     /// The same for a heartbeat, with the built-in function.
     pub(super) fn announced(&self) -> Vec<(String, u32)> {
         let mut served = self.served();
-        served.extend([DEAD_LETTER_VERSION, MESSAGES_VERSION].map(|version| (DEAD_LETTER.to_owned(), version)));
+        served.extend(
+            [DEAD_LETTER_VERSION, MESSAGES_VERSION, SEEDS_VERSION].map(|version| (DEAD_LETTER.to_owned(), version)),
+        );
         served.sort();
         served
     }

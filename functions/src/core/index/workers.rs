@@ -50,6 +50,10 @@ impl Workers {
         self.0.len()
     }
 
+    pub fn all_serve(&self, function: &str, version: u32) -> bool {
+        self.0.values().all(|worker| worker.serves(function, version))
+    }
+
     pub fn first(&self) -> Option<WorkerId> {
         self.available().map(|(id, _)| *id).next()
     }

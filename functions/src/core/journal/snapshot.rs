@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{BARRIER, TURN};
 use crate::Error;
 use crate::core::diagnosis::{Failure, MAX_FAILURES, MAX_WARNINGS, WARNING};
-use crate::core::inbox::{Inbox, RECEIVE};
+use crate::core::inbox::{Inbox, RECEIVE, RETURN};
 use crate::core::record::{Answer, Caller, Entry, Event, Id, Init, Progress, Signature, TimelineItem, preview};
 use crate::core::request::ASK;
 
@@ -137,7 +137,7 @@ impl Snapshot {
     pub(super) fn apply(&mut self, id: Id, number: u64, entry: Entry) {
         self.last = number;
         let input = match entry.event {
-            // These come with the end of a failed call.
+            // These come with the end of a call, or with a held message.
             Event::Write { position: BARRIER, .. }
             | Event::Init(Init { caller: Some(Caller { position: BARRIER, .. }), .. }) => None,
             Event::Signal { name, value } => {
@@ -160,10 +160,10 @@ impl Snapshot {
                 is_awaited.then_some(Input::Answer(position, answer))
             }
             Event::Step { position: BARRIER, signature, answer } => {
-                if let Ok(text) = answer
-                    && signature.what == WARNING
-                {
-                    self.add_warning(text);
+                match (&*signature.what, answer) {
+                    (WARNING, Ok(text)) => self.add_warning(text),
+                    (RETURN, Ok(position)) => self.return_message(&position),
+                    _ => {}
                 }
                 Some(Input::Barrier)
             }
@@ -171,7 +171,7 @@ impl Snapshot {
                 if answer.is_ok() {
                     self.failures.remove(&position);
                     if let Some(name) = signature.what.strip_prefix(RECEIVE) {
-                        self.inbox.remove_oldest(name);
+                        self.inbox.take(position, name);
                     }
                 }
                 self.sign(position, signature);
@@ -204,6 +204,18 @@ impl Snapshot {
         }
     }
 
+    fn return_message(&mut self, position: &str) {
+        let Ok(position) = position.parse::<u32>() else { return };
+        let name = self.signatures.get(&position).and_then(|it| it.what.strip_prefix(RECEIVE));
+        let value = self.delivered.iter().chain(self.undelivered.values()).rev().find_map(|step| match &step.input {
+            Input::Answer(at, Ok(value)) if *at == position => Some(value),
+            _ => None,
+        });
+        if let Some((name, value)) = name.zip(value) {
+            self.inbox.put_back(position, name, value.clone());
+        }
+    }
+
     fn sign(&mut self, position: u32, mut signature: Signature) {
         if !signature.memo.is_empty() {
             self.memos.insert(position, std::mem::take(&mut signature.memo));
@@ -233,7 +245,7 @@ impl Snapshot {
                 && *position >= first
                 && let Some(name) = self.signatures.get(position).and_then(|it| it.what.strip_prefix(RECEIVE))
             {
-                self.inbox.put_back(name, value.clone());
+                self.inbox.put_back(*position, name, value.clone());
             }
         }
         let stays = |position: u32| position < first || position == TURN;

@@ -3,12 +3,13 @@
 //! ```text
 //! format | Entry | Trailer, unless it has only defaults and nothing follows | the memo, if there is one
 //! format | Entry | Trailer | the memo, even if empty | an effect's failure, a pin's stack, or an end's diagnosis
+//! format | Entry of a message | unless it was sent to an id: a default Trailer, an empty memo, and its route
 //! format | Entry of a heartbeat | if a call fails: a default Trailer, an empty memo, and the failure of each wait
 //! ```
 
 use serde::{Deserialize, Serialize};
 
-use super::{DecodeError, EncodeError, Entry, Event, Parked, Pin, Signature};
+use super::{DecodeError, EncodeError, Entry, Event, Parked, Pin, Route, Signature};
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Trailer {
@@ -31,6 +32,9 @@ pub(super) fn append(event: &Event, payload: &mut Vec<u8>) -> Result<(), EncodeE
             memo = &signature.memo;
         }
         Event::Pin(pin) => trailer.parked.clone_from(&pin.parked),
+        Event::Message(message) if message.route != Route::Call => {
+            return postcard::to_extend(&(Trailer::default(), "", message.route), payload);
+        }
         Event::Beat(beat) if beat.waits.iter().any(|(_, waiting)| waiting.failure.is_some()) => {
             let failures: Vec<_> = beat.waits.iter().map(|(_, waiting)| &waiting.failure).collect();
             return postcard::to_extend(&(Trailer::default(), "", failures), payload);
@@ -74,6 +78,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Entry, DecodeError> {
         Event::Step { signature, .. } | Event::Progress { signature, .. } => {
             signature.failure = Some(postcard::from_bytes(rest)?);
         }
+        Event::Message(message) => message.route = postcard::from_bytes(rest)?,
         Event::Pin(pin) => pin.stack = Some(postcard::from_bytes(rest)?),
         Event::End { summary: Some(summary), .. } => summary.diagnosis = postcard::from_bytes(rest)?,
         _ => {}

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use flexlog_protocol::SeqNum;
 
 use crate::core::journal::BARRIER;
+use crate::core::leftovers::{HELD, UNREAD};
 use crate::core::record::{Entry, Event, Id};
 use crate::core::sim::World;
 
@@ -53,8 +54,11 @@ pub fn check(world: &World, repaired: &[Id]) -> Result<(), String> {
         let Entry { id, event, .. } = Entry::of(&payload)?;
         let position = match event {
             Event::Write { position, table, key, value, .. } => {
+                // The cells of leftovers are no operation of a function. The scripts check each message instead.
+                if table != HELD && table != UNREAD {
+                    writes.push(((id, position), (number, 0)));
+                }
                 values.entry((table, key)).or_default().insert((number, 0), value);
-                writes.push(((id, position), (number, 0)));
                 None
             }
             Event::Step { position, .. } => (position != BARRIER).then_some((id, position)),

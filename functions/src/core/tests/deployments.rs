@@ -91,7 +91,7 @@ fn e28_a_young_call_moves_to_new_code_and_its_running_effect_keeps_its_key() {
         rig.advance(3500);
         rig.ask(async move |engine| engine.retry(id, Some(2), None).await)?;
         rig.ends(id, &[0])?;
-        same((rig.effects(id), rig.idempotency_keys(id)), (2, 1))
+        same((rig.effects(id), rig.keys_of_effects(id).len()), (2, 1))
     });
 }
 
@@ -125,7 +125,11 @@ fn e29_a_callee_without_a_worker_gets_the_version_of_the_first_that_serves_it() 
         let id = rig.start(None, Named("mail".to_owned()))?;
         rig.is_trimmed_in(3000)?;
         let start = Arc::new(|_, _| async { Ok("[7]".to_owned()) }.boxed());
-        rig.workers[0].1.register("mail", 7, Handler { is_keyed: false, is_replaced: false, check: |_| Ok(()), start });
+        rig.workers[0].1.register(
+            "mail",
+            7,
+            Handler { is_keyed: false, is_replaced: false, knows_seeds: true, check: |_| Ok(()), start },
+        );
         rig.ends(id, &[7])
     });
 }

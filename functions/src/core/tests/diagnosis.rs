@@ -9,12 +9,12 @@ use crate::core::record::Event;
 #[test]
 fn a_repeated_wait_for_a_signal_gets_its_value_and_one_warning() {
     scripted(&[], |rig| {
-        let id = rig.start(None, seq([Signal('a'), Signal('a'), Die(1), Signal('a'), Sleep(8000)]))?;
+        let id = rig.start(None, seq([Signal('a'), Signal('a'), Die(1), Sleep(8000)]))?;
         rig.signal(id, Event::Signal { name: "a".to_owned(), value: "7".to_owned() })?;
         rig.advance(5000);
         let warnings = rig.diagnosis(id)?.warnings;
         same(matches!(&warnings[..], [text] if text.contains("waits again for the signal 'a'")), true)?;
-        rig.ends(id, &[7, 7, 7])?;
+        rig.ends(id, &[7, 7])?;
         rig.is_trimmed_in(4000)?;
         same(rig.diagnosis(id)?.warnings, warnings)
     });

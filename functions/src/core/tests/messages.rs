@@ -11,12 +11,12 @@ use crate::core::sim::{TIMING, World};
 use crate::planted::Bug;
 use crate::{CallError, Recipient};
 
-fn send(rig: &mut Rig, to: impl Into<Recipient>, value: i64, key: Option<&str>) -> Checked<Id> {
+pub fn send(rig: &mut Rig, to: impl Into<Recipient>, value: i64, key: Option<&str>) -> Checked<Id> {
     let (to, key) = (to.into(), key.map(str::to_owned));
     rig.ask(async move |engine| engine.send_message(&to, "a", &value.to_string(), key.as_deref()).await)
 }
 
-fn by_key() -> Recipient {
+pub fn by_key() -> Recipient {
     Recipient::Key { function: "keyed.do".to_owned(), key: "k".to_owned() }
 }
 

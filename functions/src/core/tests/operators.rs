@@ -86,7 +86,13 @@ fn a_failing_handler_blocks_its_callers_until_it_works_again() {
             }
             .boxed()
         };
-        let handler = Handler { is_keyed: true, is_replaced: false, check: |_| Ok(()), start: Arc::new(start) };
+        let handler = Handler {
+            is_keyed: true,
+            is_replaced: false,
+            knows_seeds: true,
+            check: |_| Ok(()),
+            start: Arc::new(start),
+        };
         rig.workers[0].1.register("keyed.do", 2, handler);
         let id = rig.start(None, call('a', Read('a')))?;
         rig.advance(3000);

@@ -45,6 +45,14 @@ pub enum Do {
     Receive(char),
     /// Takes this many, each in races with short sleeps. It gives up after about a minute.
     ReceiveRacing(char, usize),
+    /// Holds a wait for a message while it sleeps this long, and then drops it.
+    Abandon(char, u64),
+    /// Sends the call with this key a message that it does not await.
+    UnawaitedPost(char),
+    /// A write that is too large. It is awaited if this is set.
+    Oversized(bool),
+    /// A random number.
+    Random,
     /// Sends the call with this key a message: its name and value.
     Post(char, char, i64),
     Call(Option<char>, Box<Do>),
@@ -209,6 +217,21 @@ impl Code {
                     }
                 }
             }
+            Do::Abandon(name, millis) => {
+                let _wait = ctx.receive::<i64>(&name.to_string());
+                ctx.sleep(Duration::from_millis(*millis)).await?;
+            }
+            Do::UnawaitedPost(key) => {
+                let (function, key) = function(Some(*key));
+                drop(ctx.send_message(Target::<(), ()>::named(function, key), "a", &0));
+            }
+            Do::Oversized(is_awaited) => {
+                let write = ctx.write(&TABLE, &"k".repeat(1 << 20), &0);
+                if *is_awaited {
+                    write.await?;
+                }
+            }
+            Do::Random => found.push(ctx.random().cast_signed()),
             Do::Post(key, name, value) => {
                 let (function, key) = function(Some(*key));
                 ctx.send_message(Target::<(), ()>::named(function, key), &name.to_string(), value).await?;
@@ -361,8 +384,13 @@ impl Rig {
                     let (code, what) = (code.clone(), serde_json::from_str(&input).unwrap());
                     async move { Ok(format!("{:?}", code.run(&ctx, &what, String::new()).await?)) }.boxed()
                 };
-                let handler =
-                    Handler { is_keyed: key.is_some(), is_replaced: false, check: |_| Ok(()), start: Arc::new(start) };
+                let handler = Handler {
+                    is_keyed: key.is_some(),
+                    is_replaced: false,
+                    knows_seeds: true,
+                    check: |_| Ok(()),
+                    start: Arc::new(start),
+                };
                 (function(key).0.to_owned(), [(self.version, handler)].into())
             });
             self.workers
@@ -473,9 +501,19 @@ impl Rig {
         self.code.visits.lock().get(&(id, place.to_owned())).copied().unwrap_or_default()
     }
 
-    /// The number of different idempotency keys that a call's effects have received.
-    pub fn idempotency_keys(&self, id: Id) -> usize {
-        self.code.visits.lock().keys().filter(|(of, place)| *of == id && place.starts_with("key ")).count()
+    /// The different idempotency keys that a call's effects have received.
+    pub fn keys_of_effects(&self, id: Id) -> Vec<String> {
+        let visits = self.code.visits.lock();
+        let places = visits.keys().filter(|(of, _)| *of == id);
+        places.filter_map(|(_, place)| Some(place.strip_prefix("key ")?.to_owned())).collect()
+    }
+
+    /// Checks that a call is stuck within two seconds, for a reason that has this text.
+    pub fn gets_stuck(&mut self, id: Id, text: &str) -> Checked {
+        self.repaired.push(id);
+        self.advance(2000);
+        let why = self.ask(async move |engine| Ok(Journal::load(&engine, id).await.and_then(|it| it.head.stuck)))?;
+        if why.as_ref().is_some_and(|why| why.contains(text)) { Ok(()) } else { Err(format!("{id} is stuck: {why:?}")) }
     }
 
     /// Drains a worker, and then stops it.

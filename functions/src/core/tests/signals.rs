@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::rig::Do::{Changed, Die, Fail, First, Notify, Put, Signal, Sleep};
+use super::rig::Do::{Changed, Die, Fail, First, Join, Notify, Put, Run, Seq, Signal, Sleep, Write};
 use super::rig::{Checked, Rig, same, scripted, seq, untrimmed};
 use crate::core::record::{Event, Id};
 use crate::planted::Bug;
@@ -29,6 +29,33 @@ fn a_signal_reaches_earlier_and_later_waits_across_trims_and_crashes() {
         send(rig, id, "a", "1")?;
         rig.ends(id, &[1, 2, 1])?;
         same(send(rig, id, "c", "1").is_err_and(|why| why.contains("has ended")), true)
+    });
+}
+
+#[test]
+fn a_loop_over_a_signal_is_stuck_before_it_uses_the_value_again() {
+    scripted(&[Bug::RepeatsSignals], |rig| {
+        let credits = rig.start(None, Seq(vec![seq([Signal('a'), Run(1)]); 25]))?;
+        let joins = rig.start(None, Seq(vec![seq([Join(vec![Sleep(200), Signal('a')]), Run(1)]); 25]))?;
+        let sums = rig.start(None, Seq(vec![Signal('a'); 25]))?;
+        for id in [credits, joins, sums] {
+            send(rig, id, "a", "100")?;
+            rig.gets_stuck(id, "in a loop for the signal 'a'")?;
+        }
+        same([credits, joins].map(|id| rig.effects(id)), [1, 1])
+    });
+}
+
+#[test]
+fn a_signal_can_be_read_again_and_by_many_branches() {
+    scripted(&[], |rig| {
+        let again = rig.start(None, seq([Signal('a'), Run(1), Signal('a'), Write('x', 1), Run(1)]))?;
+        let branches = (1..=4).map(|nth| seq([Sleep(100 * nth), Signal('a'), Run(1)]));
+        let gate = rig.start(None, Join(branches.collect()))?;
+        send(rig, again, "a", "1")?;
+        send(rig, gate, "a", "2")?;
+        rig.ends(again, &[1, 1])?;
+        rig.ends(gate, &[2; 4])
     });
 }
 

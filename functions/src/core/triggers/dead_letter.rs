@@ -26,6 +26,8 @@ pub(crate) const DEAD_LETTER: &str = "flexlog.dead-letter";
 pub(crate) const DEAD_LETTER_VERSION: u32 = 1;
 /// No call has this version. Workers of the previous release send no messages while one does not announce it.
 pub(crate) const MESSAGES_VERSION: u32 = 2;
+/// Likewise, no call is seeded while a worker does not announce this one.
+pub(crate) const SEEDS_VERSION: u32 = 3;
 /// About 50 s with the default pauses.
 const DEFAULT_ATTEMPTS: u32 = 10;
 const ERROR_BYTES: usize = 512;

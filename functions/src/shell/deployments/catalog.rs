@@ -26,6 +26,9 @@ pub(super) struct Entry {
     pub version: u32,
     pub url: String,
     pub sdk: String,
+    /// That of the handler protocol; 0 if the manifest has none.
+    #[serde(default)]
+    pub revision: u32,
     pub streaming: bool,
     pub functions: Vec<Declared>,
 }
@@ -127,6 +130,7 @@ impl Catalog {
             version,
             url,
             sdk: sdk.clone(),
+            revision: manifest.revision,
             streaming: *streaming,
             functions: functions.clone(),
         });

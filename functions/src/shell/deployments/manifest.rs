@@ -12,6 +12,8 @@ const MAX_NAME_BYTES: usize = 256;
 pub(super) struct Manifest {
     protocol: u32,
     #[serde(default)]
+    pub revision: u32,
+    #[serde(default)]
     pub sdk: String,
     pub version: Option<u32>,
     #[serde(default)]

@@ -19,6 +19,7 @@ struct Registration {
     is_streaming: bool,
     is_keyed: bool,
     is_replaced: bool,
+    knows_seeds: bool,
 }
 
 pub(super) struct Registry {
@@ -61,7 +62,9 @@ impl Registry {
                     continue;
                 }
                 let (is_streaming, is_keyed) = (entry.streaming, declared.keyed);
-                let registration = Registration { url: entry.url.clone(), is_streaming, is_keyed, is_replaced };
+                let knows_seeds = entry.revision >= v2::REVISION;
+                let registration =
+                    Registration { url: entry.url.clone(), is_streaming, is_keyed, is_replaced, knows_seeds };
                 if obsolete.remove(&key).as_ref() != Some(&registration) {
                     let (name, version) = key.clone();
                     let function =
@@ -69,6 +72,7 @@ impl Registry {
                     let handler = Handler {
                         is_keyed,
                         is_replaced,
+                        knows_seeds,
                         check: |_| Ok(()),
                         start: Arc::new(move |ctx, input| Arc::clone(&function).run(ctx, input).boxed()),
                     };

@@ -102,6 +102,7 @@ impl<'a> Fleet<'a> {
                 let handler = Handler {
                     is_keyed: function == KEYED,
                     is_replaced: false,
+                    knows_seeds: true,
                     check: |_| Ok(()),
                     start: Arc::new(start),
                 };

@@ -5,6 +5,7 @@ use axum::response::Response;
 use super::Visit;
 use super::actions::{self, Action};
 use super::html::{self, badge, block, link, notice, text};
+use crate::core::record::preview;
 use crate::shell::admin::parse_field;
 use crate::shell::host;
 use crate::shell::http::request::Parameters;
@@ -35,6 +36,10 @@ async fn content(visit: &Visit) -> Result<String, Refusal> {
         parts.push(notice("warning", &format!("<strong>Warning:</strong> {}", text(warning))));
     }
     parts.push(html::card(&facts(id, &journal)));
+    for message in journal.unread.iter().take(MAX_ROWS) {
+        let (name, value) = (text(&message.name), text(&preview(&message.value, 1000)));
+        parts.push(format!("<p>Unread message <code>{name}</code>: <code>{value}</code></p>\n"));
+    }
     let operations = journal.timeline();
     let omitted = operations.len().saturating_sub(MAX_ROWS);
     parts.push("<h2>Operations</h2>\n".to_owned());

@@ -67,7 +67,8 @@ impl Transcript {
     pub fn new(endpoint: Arc<Endpoint>, ctx: &Ctx, input: &str) -> Self {
         let key = if ctx.has_key() { quoted(ctx.key()) } else { "null".to_owned() };
         let began = crate::shell::remote::now(ctx);
-        let head = format!(r#""id":"{}","key":{key},"input":{input},"began":{began}"#, ctx.id());
+        let seed = ctx.seed().map(|seed| format!(r#","seed":"{seed:032x}""#)).unwrap_or_default();
+        let head = format!(r#""id":"{}","key":{key},"input":{input},"began":{began}{seed}"#, ctx.id());
         Self { endpoint, traceparent: ctx.traceparent(), head, answers: Mutex::new((String::new(), began)) }
     }
 
