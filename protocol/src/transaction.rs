@@ -15,12 +15,14 @@ use std::fmt;
 use std::ops::Range;
 
 use crate::block::RecordRef;
-use crate::{Record, RecordError, SeqNum, Tag};
+use crate::{Append, Record, RecordError, SeqNum, Tag};
 
 /// Precedes the producer's id in a hold.
 pub const HOLD_PREFIX: &str = "kafka.open:";
 /// The name of a [`Note`].
 pub const HEADER: &str = "kafka.txn";
+/// The header of the other records that end a transaction: its outcome, and that of its offsets.
+const ENDING_HEADER: &str = "kafka.ending";
 /// An upper bound of what a [`Note`] adds to a record.
 pub const NOTE_BYTES: usize = 48;
 /// The most holes in one [`Stable`].
@@ -101,6 +103,22 @@ impl Note {
     pub fn is_marker(self) -> bool {
         self.kind == Kind::Marker
     }
+}
+
+/// Marks a record without headers as a step in [ending a transaction](is_ending).
+///
+/// # Errors
+/// The record has no space for the header.
+pub fn mark_ending(record: Record) -> Result<Record, RecordError> {
+    record.with_headers([(ENDING_HEADER, Some(&b""[..]))])
+}
+
+/// Whether an append only ends a transaction. A full shard takes some of these, since an open transaction keeps
+/// compaction from freeing space.
+#[must_use]
+pub fn is_ending(append: &Append) -> bool {
+    let ends = |record: &Record| record.header(ENDING_HEADER).is_some() || Note::of(record).is_some_and(Note::is_marker);
+    append.records().iter().all(ends)
 }
 
 /// Takes any hold off a record that is being copied. In its new place it would open a transaction that nobody commits.

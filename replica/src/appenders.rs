@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest};
 use flexlog_protocol::media::Room;
+use flexlog_protocol::transaction::is_ending;
 use flexlog_protocol::transfer::{Phase, Placement};
 use flexlog_protocol::{Append, Guard, SessionId, Token, ViewNumber, limit, limits, mark};
 use rustc_hash::FxHashMap;
@@ -34,6 +35,9 @@ use share::Staged;
 const TOKEN_OVERHEAD_BYTES: u64 = 256;
 /// The smallest area has space for this many.
 const MIN_STAGED_TOKENS: usize = 32;
+/// What a full shard takes of appends that end transactions. Any client can imitate those, so they must leave most of
+/// the space that stores hold back.
+const MAX_ENDING_BYTES: u64 = 1 << 20;
 
 /// The connections of appending clients: opens their sessions, stages their appends and acknowledges them.
 #[derive(Debug, Default)]
@@ -48,6 +52,8 @@ pub(crate) struct Appenders {
     pub(crate) awaited_view: Option<ViewNumber>,
     /// The free space in the members' stores.
     pub(crate) free_space: Room,
+    /// The size of the appends that were admitted since the stores became full.
+    ending_bytes: u64,
     pub(crate) max_staged_bytes: u64,
 }
 
@@ -99,6 +105,9 @@ impl Appenders {
     ) -> Option<Retries> {
         if request.shard != io.shard {
             return None;
+        }
+        if self.free_space == Room::Enough {
+            self.ending_bytes = 0;
         }
         let State { log, sessions: SessionTable { open, usage, .. }, colors, tags, phases, .. } = state;
         let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
@@ -172,7 +181,7 @@ impl Appenders {
 
     /// Adds a new append to its session, if the limits allow it.
     fn admit(
-        &self,
+        &mut self,
         (from, append): (ConnId, &Append),
         session: &mut Session,
         staged: &mut Staged<'_>,
@@ -211,12 +220,23 @@ impl Appenders {
             return Err(AppendRefusal::HolesFull);
         }
         let is_busy = !staged.has_space(session, slot, self.max_staged_tokens(), self.max_staged_bytes);
-        if let Some(why) = self.space_refusal().or(is_busy.then_some(AppendRefusal::Busy)) {
-            return Err(session.refuse(color, seq, why));
+        if is_busy || self.free_space != Room::Enough && !self.take_ending_space(append) {
+            return Err(session.refuse(color, seq, self.space_refusal().unwrap_or(AppendRefusal::Busy)));
         }
         session.stage(seq, slot, marks);
         staged.add(slot);
         Ok(())
+    }
+
+    /// Returns whether the stores are full, and take this append nevertheless.
+    #[cold]
+    fn take_ending_space(&mut self, append: &Append) -> bool {
+        let total = self.ending_bytes + append.stored_len() as u64 + TOKEN_OVERHEAD_BYTES;
+        let fits = self.free_space == Room::None && total <= MAX_ENDING_BYTES && is_ending(append);
+        if fits {
+            self.ending_bytes = total;
+        }
+        fits
     }
 
     /// A small area holds fewer appends: even an empty one takes space in the log and in checkpoints.

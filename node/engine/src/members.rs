@@ -10,6 +10,7 @@ use flexlog_protocol::media::{
 };
 use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
+use flexlog_protocol::transaction::is_ending;
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limit, limits, mark};
 use flexlog_replica::history::Recorder;
 use flexlog_replica::{Damage, Fetch, FetchId, Input, Output, Persist, Refusing, Replica, RestoreError};
@@ -544,6 +545,10 @@ impl<S: LogStore> Engine<S> {
             Persist::Stage(append) if member.refusing.stands_before(append) => return self.refuse(index, append),
             Persist::Stage(append) if member.replica.is_numbered(append.token()) => {
                 mark!("a numbered append uses the reserve");
+                member.store.stage_in_reserve(append)
+            }
+            // The replica bounds these.
+            Persist::Stage(append) if self.announced_space == Room::None && is_ending(append) => {
                 member.store.stage_in_reserve(append)
             }
             Persist::Stage(append) => member.store.stage(append),

@@ -8,7 +8,9 @@ use std::process::Command;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use flexlog_protocol::disk::space::Space;
 use flexlog_testkit::nodes::{Nodes, Plan};
-use flexlog_testkit::{Seeded, Server, json_lines, memory_folder, outcome, skipped, turn, until};
+use flexlog_testkit::{Seeded, Server, free_addresses, json_lines, memory_folder, outcome, skipped, turn, until};
+
+use crate::kafka::client::{self as kafka, Kafka, or_code, s};
 
 pub(crate) const SMALL_AREA: [&str; 4] = ["--area-limit", "25MiB", "--segment", "8MiB"];
 const LINE_BYTES: usize = 10_000;
@@ -126,6 +128,45 @@ fn full_nodes_restart_and_a_limit_of_bytes_frees_them() {
     assert!(nodes.run(&["read", "logs"]).lines().count() >= 1_000_000 / LINE_BYTES);
     nodes.wait_until_settled();
     assert!(nodes.all().all(|node| !nodes.log(node).contains("is lost")));
+}
+
+#[test]
+fn transactions_end_on_a_full_disk() {
+    let _turn = turn();
+    let (folder, address) = (memory_folder(), free_addresses(1).remove(0));
+    let Some(volume) = Volume::mount(folder.path(), 150) else { return };
+    let options = [&SMALL_AREA[..], &["--shards", "1", "--kafka", &address]].concat();
+    let server = Server::start_at(&volume.path().join("data"), "127.0.0.1:0", &options);
+    let mut client = Kafka::connect(&address);
+    client.create("t");
+    let producers = ["committed", "aborted", "forgotten", "replaced", "overdue"].map(|id| {
+        let it = client.call(4, &kafka::init_request(id, if id == "overdue" { 30_000 } else { 3_600_000 }));
+        let own = (id, it.producer_id.0, it.producer_epoch);
+        client.call(3, &kafka::add_partitions_request(own, "t", &[0]));
+        client.call(3, &kafka::add_offsets_request(own, id));
+        client.call(3, &kafka::transactional_commit_request(own, id, "t", 7));
+        let batch = kafka::transactional_batch((own.1, own.2, 0), &[("k".to_owned(), Some(id.to_owned()))]);
+        client.send(9, &kafka::produce_request("t", batch).with_transactional_id(Some(s(id))));
+        client.produced().unwrap();
+        own
+    });
+    volume.fill();
+    append_until_full(|words| server.command(words));
+    assert!(server.fails(&["append", "t"], b"small\n", 1).contains("storage is full"));
+
+    for (own, commits) in [(producers[0], true), (producers[1], false)] {
+        until("the transaction ends", || or_code(client.call(3, &kafka::end_request(own, commits)).error_code, ()));
+    }
+    server.run(&["transaction", "abort", "forgotten"]);
+    client.call(4, &kafka::init_request("replaced", 1000));
+    until("all transactions are finished", || server.run(&["transaction", "list", "--json"]).is_empty());
+    assert_eq!(server.run(&["read", "t", "--committed"]).trim(), "committed");
+    assert_eq!(["committed", "aborted"].map(|group| client.committed(group, "t")), [Ok(7), Ok(-1)]);
+
+    // Imitations get only a bounded space.
+    let imitation = format!("{}\n", "x".repeat(300_000));
+    let append = || outcome(server.command(&["append", "logs", "--header", "kafka.ending=", "--timeout", "3s"]), &imitation);
+    assert_eq!([(); 4].map(|()| append().is_ok()), [true, true, true, false]);
 }
 
 #[test]
