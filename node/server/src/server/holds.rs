@@ -1,12 +1,13 @@
 //! Finds the Kafka transactions that stay open in this server's shard, for the status, the metrics and the gateway.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 #[cfg(feature = "kafka")]
-use flexlog_kafka::metrics::transactional_id;
+use flexlog_kafka::metrics::{transactional_id, transactional_ids_warning};
 use flexlog_protocol::transaction::{HOLD_PREFIX, producer_of_hold};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, SeqNum};
@@ -21,7 +22,7 @@ const COLORS_AT_ONCE: usize = 32_768;
 /// The age from which the status names a transaction. Kafka's clients time out after a minute by default.
 const OLD_AFTER: Duration = Duration::from_secs(60);
 
-/// A color's oldest open transaction, which two scans have found.
+/// An open transaction in a color, which two scans have found.
 #[derive(Clone)]
 pub(crate) struct Hold {
     pub(crate) color: String,
@@ -35,7 +36,17 @@ fn transactional_id(_producer: i64) -> Option<String> {
     None
 }
 
-pub(super) fn warning(holds: &[Hold]) -> Option<String> {
+#[cfg(not(feature = "kafka"))]
+fn transactional_ids_warning() -> Option<String> {
+    None
+}
+
+/// Names the oldest transaction, and transactional ids that run out of space.
+pub(super) fn warnings(holds: &[Hold]) -> Vec<String> {
+    age_warning(holds).into_iter().chain(transactional_ids_warning()).collect()
+}
+
+fn age_warning(holds: &[Hold]) -> Option<String> {
     let Hold { color, producer, since } = holds.iter().min_by_key(|hold| hold.since)?;
     let minutes = Some(since.elapsed()).filter(|age| *age >= OLD_AFTER)?.as_secs() / 60;
     let (name, step) = match transactional_id(*producer) {
@@ -60,17 +71,26 @@ pub(super) async fn scan(driver: Rc<Driver>, catalog: Rc<Catalog>, report: Arc<R
             let Some(member) = engine.current_member() else { break };
             let mut colors = member.lowest_tags(from, HOLD_PREFIX);
             for (color, hold) in colors.by_ref().take(COLORS_AT_ONCE) {
-                let Some((tag, number)) = hold.filter(|_| member.phase(color) == Phase::Open) else { continue };
-                found.extend(producer_of_hold(tag.as_bytes()).map(|id| ((color, number), (id, Instant::now()))));
+                if hold.is_none() || member.phase(color) != Phase::Open {
+                    continue;
+                }
+                let tags = member.idle_tags(color, HOLD_PREFIX.as_bytes(), SeqNum::MAX);
+                for (tag, number) in tags.take_while(|(tag, _)| tag.starts_with(HOLD_PREFIX.as_bytes())) {
+                    found.extend(producer_of_hold(tag).map(|id| ((color, number), (id, Instant::now()))));
+                }
             }
             next = colors.next().map(|(color, _)| color);
         }
-        let mut lasting = Vec::new();
+        let (mut lasting, mut names) = (Vec::new(), BTreeMap::new());
         for (key, hold) in &mut found {
             let Some(&(producer, since)) = known.get(key) else { continue };
             *hold = (producer, since);
-            if let Ok(Some(record)) = catalog.finder().any_version(key.0).await {
-                lasting.push(Hold { color: record.name.to_string(), producer, since });
+            if let Entry::Vacant(name) = names.entry(key.0) {
+                let record = catalog.finder().any_version(key.0).await.ok().flatten();
+                name.insert(record.map(|record| record.name.to_string()));
+            }
+            if let Some(Some(color)) = names.get(&key.0) {
+                lasting.push(Hold { color: color.clone(), producer, since });
             }
         }
         known = found;

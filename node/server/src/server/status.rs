@@ -126,7 +126,7 @@ impl StatusReporter {
         let tag_warning = self.rights.tag_warning().await;
         let compaction_warning = self.monitor.report().compaction.lock().warning.clone();
         let acts_for_shard = self.mode.trimmed_shard(&self.catalog.tree()).is_some();
-        let hold_warning = super::holds::warning(&self.monitor.report().holds.lock()).filter(|_| acts_for_shard);
+        let kafka_warnings = acts_for_shard.then(|| super::holds::warnings(&self.monitor.report().holds.lock()));
         let engine = self.driver.engine();
         let transfers = cluster.as_ref().map(|it| it.transfers()).unwrap_or_default();
         let reservations = cluster.as_ref().map(|it| it.reservations()).unwrap_or_default();
@@ -155,7 +155,7 @@ impl StatusReporter {
                 .chain(self.monitor.advisories())
                 .chain(tag_warning)
                 .chain(compaction_warning)
-                .chain(hold_warning)
+                .chain(kafka_warnings.unwrap_or_default())
                 .chain(engine.current_member().and_then(flexlog_replica::Replica::gap_warning))
                 .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings(self.mode.is_node())))
                 .chain(transfers.iter().filter(|it| holds_root && !is_reserved(it)).map(transfer_warning))
