@@ -117,7 +117,8 @@ pub fn mark_ending(record: Record) -> Result<Record, RecordError> {
 /// compaction from freeing space.
 #[must_use]
 pub fn is_ending(append: &Append) -> bool {
-    let ends = |record: &Record| record.header(ENDING_HEADER).is_some() || Note::of(record).is_some_and(Note::is_marker);
+    let ends =
+        |record: &Record| record.header(ENDING_HEADER).is_some() || Note::of(record).is_some_and(Note::is_marker);
     append.records().iter().all(ends)
 }
 

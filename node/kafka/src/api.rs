@@ -76,9 +76,9 @@ apis! {
     InitProducerId = 22, 0..=5, flexible 2;
     OffsetForLeaderEpoch = 23, 0..=4, flexible 4;
     AddPartitionsToTxn = 24, 0..=3, flexible 3;
-    AddOffsetsToTxn = 25, 0..=3, flexible 3;
-    EndTxn = 26, 0..=3, flexible 3;
-    TxnOffsetCommit = 28, 0..=3, flexible 3;
+    AddOffsetsToTxn = 25, 0..=4, flexible 3;
+    EndTxn = 26, 0..=4, flexible 3;
+    TxnOffsetCommit = 28, 0..=4, flexible 3;
     DescribeAcls = 29, 0..=3, flexible 2;
     CreateAcls = 30, 0..=3, flexible 2;
     DeleteAcls = 31, 0..=3, flexible 2;

@@ -11,17 +11,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_service::share::{Exhausted, Reservation};
+use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::task::coop::unconstrained;
 use tokio::time::timeout;
 
 use crate::Right;
 use crate::api::{self, Key, Response};
 use crate::error::Malformed;
+use crate::late::Effect;
 use crate::producer::target::Source;
 use crate::session::{Login, Session};
-use crate::socket::SocketWatch;
 use crate::wire::Decoded;
 
 /// The largest produce request, and the largest other one.
@@ -92,9 +94,9 @@ enum Owed {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(stream: impl AsyncRead + AsyncWrite, session: Session, socket: SocketWatch) {
+pub(crate) async fn serve(stream: impl AsyncRead + AsyncWrite, session: Session) {
     let session = Rc::new(session);
-    let source = Rc::new(Source { session: Rc::clone(&session), socket, probed_by: Cell::new(None) });
+    let source = Rc::new(Source { session: Rc::clone(&session), probed_by: Cell::new(None) });
     let (input, output) = tokio::io::split(stream);
     let (owe, owed) = mpsc::channel(MAX_IN_FLIGHT);
     let (written, count) = tokio::sync::watch::channel(0_u64);
@@ -161,7 +163,11 @@ async fn read_requests(
     let session = &source.session;
     let window = Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES));
     for earlier in 0_u64.. {
+        let is_idle = !has_input(&mut input);
         wait_for_request(&mut input, session).await?;
+        if is_idle {
+            session.note_arrival();
+        }
         let (frame, _reserved) = read_frame(&mut input, session).await?;
         let login = session.login.borrow().clone();
         let response: Pending = if login == (Login::Started { is_bare: true }) {
@@ -189,12 +195,13 @@ async fn read_requests(
                 })
             } else {
                 written.wait_for(|count| *count == earlier).await.map_err(|_| End::Quiet)?;
-                let waits_long = request.key.waits_long();
+                let key = request.key;
                 let response = tokio::select! {
                     biased;
-                    response = api::handle(session, request) => response,
-                    () = closed(&mut input), if waits_long => return Err(End::Quiet),
+                    response = execute(session, request) => response?,
+                    () = closed(&mut input), if key.waits_long() => return Err(End::Quiet),
                 };
+                session.fence.note_answer(key.effect(), !has_input(&mut input));
                 Box::pin(std::future::ready(response.map(Some)))
             }
         };
@@ -207,6 +214,25 @@ async fn read_requests(
         }
     }
     Err(End::Quiet)
+}
+
+/// Handles any request but `Produce`. A late one ends the connection, after which a client that still waits retries.
+async fn execute(session: &Rc<Session>, request: api::Request) -> Result<Decoded<Response>, End> {
+    match request.key.effect() {
+        Effect::Nothing | Effect::Named | Effect::Batches | Effect::MissingTopics => {
+            Ok(api::handle(session, request).await)
+        }
+        Effect::Shared | Effect::Transaction => match session.promptly(Box::pin(api::handle(session, request))).await {
+            Some(response) => Ok(response),
+            None if session.socket.is_closed() => Err(End::Quiet),
+            None => Err(End::Refused("the node was frozen or cut off, so the client must repeat its request".into())),
+        },
+    }
+}
+
+/// Whether a further request has begun to arrive, or the connection has ended.
+fn has_input(input: &mut BufReader<impl AsyncRead + Unpin>) -> bool {
+    unconstrained(input.fill_buf()).now_or_never().is_some()
 }
 
 /// Completes when the client has disconnected, unless it has sent another request first.

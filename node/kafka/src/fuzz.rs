@@ -60,7 +60,7 @@ async fn serve(sent: Vec<u8>) -> Option<()> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut received = Vec::new();
     let stream = tokio::io::join(&sent[..], &mut received);
-    connection::serve(stream, Session::new(gateway, address, address), SocketWatch::default()).await;
+    connection::serve(stream, Session::new(gateway, address, address, SocketWatch::default())).await;
 
     // The responses are whole frames.
     let mut rest = &received[..];

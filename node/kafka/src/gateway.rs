@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_client::Client;
@@ -139,10 +140,10 @@ impl Gateway {
         let Ok(local) = stream.set_nodelay(true).and_then(|()| stream.local_addr()) else { return };
         let (stream, watch) = Socket::watched(stream);
         let tls = self.config.tls.clone();
-        let session = Session::new(self, peer, local);
-        let Some(tls) = tls else { return Box::pin(connection::serve(stream, session, watch)).await };
+        let session = Session::new(self, peer, local, watch);
+        let Some(tls) = tls else { return Box::pin(connection::serve(stream, session)).await };
         match timeout(LOGIN_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
-            Ok(Ok(stream)) => Box::pin(connection::serve(stream, session, watch)).await,
+            Ok(Ok(stream)) => Box::pin(connection::serve(stream, session)).await,
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
                 tracing::warn!(peer = %peer.ip(), %error, "a Kafka client fails at TLS: set its security.protocol and CA");
             }
@@ -159,7 +160,14 @@ pub async fn serve(listener: TcpListener, config: Config, stop: impl Future<Outp
 
 /// Neither generic nor `async`, so that the gateway is compiled once, in this crate, and not again in each caller.
 fn serve_boxed<'a>(listener: TcpListener, config: Config, stop: LocalBoxFuture<'a, ()>) -> LocalBoxFuture<'a, ()> {
-    Box::pin(serve_until(listener, config, stop))
+    let freezes = Arc::clone(&config.freezes);
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            never = freezes.watch() => match never {},
+            () = serve_until(listener, config, stop) => {}
+        }
+    })
 }
 
 async fn serve_until(listener: TcpListener, config: Config, mut stop: LocalBoxFuture<'_, ()>) {

@@ -5,6 +5,7 @@
 //! `coordinator` continues without a rebalance.
 
 pub(crate) mod coordinator;
+mod expiry;
 pub(crate) mod lag;
 pub(crate) mod membership;
 pub(crate) mod rebalance;

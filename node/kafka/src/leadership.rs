@@ -3,35 +3,15 @@
 //! Any gateway can read any partition, and the log orders an idempotent producer's batches. Other batches are ordered
 //! only by their arrival, so they need one leader.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use crate::brokers::{Assignment, Brokers, View};
 use crate::error::{Code, Result};
-use crate::gateway::Gateway;
 use crate::session::Session;
 use crate::topics::{Topic, color_of};
 
 /// How long one read of the brokers serves the checks of further batches.
 const REUSE_FOR: Duration = Duration::from_millis(10);
-
-/// Keeps a connection from appending once its gateway was dropped. The gateway may lead again by the time that it reads
-/// a request, which its client has long sent to another.
-pub(crate) struct Fence {
-    /// [`Brokers::expulsions`] when the connection began.
-    expulsions: u64,
-    has_refused: Cell<bool>,
-}
-
-impl Fence {
-    pub fn new(gateway: &Gateway) -> Self {
-        Self { expulsions: gateway.brokers.as_ref().map_or(0, Brokers::expulsions), has_refused: Cell::new(false) }
-    }
-
-    pub fn has_refused(&self) -> bool {
-        self.has_refused.get()
-    }
-}
 
 impl Session {
     pub fn assignment(&self, view: &View, topic: &Topic, index: u32) -> Assignment {
@@ -63,6 +43,14 @@ impl Session {
         Ok(())
     }
 
+    /// Learns whether this gateway was dropped, unless a recent heartbeat rules that out.
+    pub async fn renew_place(&self) {
+        if let Some(brokers) = self.gateway.brokers.as_ref().filter(|it| it.has_joined() && !it.has_lease()) {
+            // The first failure counts as an expulsion.
+            let _ = Box::pin(brokers.catch_up(REUSE_FOR)).await;
+        }
+    }
+
     /// Checks that a batch may be appended now. An exclusive one needs the partition's leader.
     pub async fn lead(&self, topic: &str, index: i32, is_exclusive: bool) -> Result<()> {
         let Some(brokers) = self.gateway.brokers.as_ref().filter(|brokers| brokers.has_joined()) else { return Ok(()) };
@@ -85,8 +73,7 @@ impl Session {
     }
 
     fn check_lead(&self, brokers: &Brokers, topic: &str, index: i32, is_exclusive: bool) -> Result<()> {
-        self.fence.has_refused.set(self.fence.expulsions != brokers.expulsions());
-        if self.fence.has_refused() || !brokers.is_listed() || is_exclusive && self.has_other_leader(topic, index) {
+        if self.is_expelled() || !brokers.is_listed() || is_exclusive && self.has_other_leader(topic, index) {
             return Err(Code::NOT_LEADER_OR_FOLLOWER.into());
         }
         Ok(())

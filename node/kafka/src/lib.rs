@@ -21,6 +21,7 @@ pub mod fuzz;
 mod gateway;
 mod group;
 mod internal;
+mod late;
 mod leadership;
 pub mod metrics;
 mod offsets;
@@ -43,6 +44,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_client::Client;
+use flexlog_service::http::freeze::Freezes;
 
 pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;
@@ -87,7 +89,7 @@ pub trait Node: Send + Sync + 'static {
         false
     }
 
-    /// The colors of this node whose oldest transaction has been open for some seconds, each with its producer's id.
+    /// The transactions that have been open in this node's colors for some seconds: each color and producer.
     fn lasting_holds(&self) -> Vec<(String, i64)> {
         Vec::new()
     }
@@ -156,11 +158,13 @@ pub struct Config {
     pub partitions: u32,
     /// Whether a client creates a missing topic by asking for it.
     pub creates_topics: bool,
+    pub(crate) freezes: Arc<Freezes>,
 }
 
 impl Config {
     /// The only gateway of a cluster, without TLS.
     pub fn new(node: Arc<dyn Node>) -> Self {
-        Self { node, tls: None, advertised: None, is_alone: true, partitions: 1, creates_topics: true }
+        let freezes = Arc::default();
+        Self { node, tls: None, advertised: None, is_alone: true, partitions: 1, creates_topics: true, freezes }
     }
 }

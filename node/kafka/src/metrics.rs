@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -16,6 +16,7 @@ static REQUESTS: [AtomicU64; APIS.len()] = [const { AtomicU64::new(0) }; APIS.le
 static ERRORS: Mutex<BTreeMap<i16, u64>> = Mutex::new(BTreeMap::new());
 static LAGS: Mutex<Option<Arc<[Lag]>>> = Mutex::new(None);
 static TRANSACTIONAL_IDS: Mutex<Option<HashMap<i64, String>>> = Mutex::new(None);
+static TRANSACTIONAL_IDS_PERCENT: AtomicUsize = AtomicUsize::new(0);
 
 /// How far a consumer group is behind in one topic.
 #[derive(Clone, Debug, Serialize)]
@@ -69,6 +70,21 @@ pub fn lags() -> Arc<[Lag]> {
 #[must_use]
 pub fn transactional_id(producer: i64) -> Option<String> {
     TRANSACTIONAL_IDS.lock().as_ref()?.get(&producer).cloned()
+}
+
+/// A warning for the status once the transactional ids, or those of one principal, approach their size limit.
+#[must_use]
+pub fn transactional_ids_warning() -> Option<String> {
+    let percent = TRANSACTIONAL_IDS_PERCENT.load(Ordering::Relaxed);
+    (percent >= 75).then(|| {
+        "Kafka's transactional ids take over 75% of their space, at whose limit finished ones are deleted: find their \
+         application with `flexlog transaction list --all`, and let it reuse them (in Flink, with POOLING)"
+            .to_owned()
+    })
+}
+
+pub(crate) fn set_transactional_ids_percent(percent: usize) {
+    TRANSACTIONAL_IDS_PERCENT.store(percent, Ordering::Relaxed);
 }
 
 pub(crate) fn set_transactional_ids(ids: HashMap<i64, String>) {

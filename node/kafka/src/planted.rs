@@ -16,4 +16,8 @@ pub(crate) enum Bug {
     MarkerLacksSequence,
     /// A producer can continue after its transaction has timed out.
     TimeoutKeepsEpoch,
+    /// A request is executed although the process was frozen since its arrival.
+    IgnoresFreezes,
+    /// A request overwrites what has changed since its connection's last answer.
+    OverwritesNewer,
 }

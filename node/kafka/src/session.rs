@@ -12,15 +12,14 @@ use crate::brokers::View;
 use crate::callers::Caller;
 use crate::error::{Code, Result};
 use crate::gateway::Gateway;
-use crate::leadership::Fence;
+use crate::late::Fence;
 use crate::producer::Sequence;
-use crate::transaction::state::{Producer, Serial};
+use crate::socket::SocketWatch;
+use crate::transaction::state::Producer;
 use crate::{Principal, Right};
 
 /// The most partitions with a failed batch that a connection remembers. Beyond that it is closed.
 const MAX_FAILURES: usize = 4096;
-/// The most producers whose transactions a connection remembers. A forgotten one costs a retry.
-const MAX_TRANSACTIONS: usize = 1024;
 
 /// The progress of SASL.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -42,6 +41,7 @@ pub(crate) struct Session {
     pub gateway: Rc<Gateway>,
     pub peer: SocketAddr,
     local: SocketAddr,
+    pub socket: SocketWatch,
     pub fence: Fence,
     pub login: RefCell<Login>,
     /// Set by the first request after the login.
@@ -49,25 +49,23 @@ pub(crate) struct Session {
     pub readers: RefCell<Readers>,
     /// The first batch of each producer that has failed, and not succeeded since.
     failures: RefCell<HashMap<ProducerKey, Sequence>>,
-    /// For each producer, the count of the transaction during which it was last answered here.
-    transactions: RefCell<HashMap<i64, u64>>,
     /// The producer whose last request here was to add partitions that were refused.
     pub refused_producer: Cell<Option<Producer>>,
 }
 
 impl Session {
-    pub fn new(gateway: Rc<Gateway>, peer: SocketAddr, local: SocketAddr) -> Self {
-        let (login, caller, readers, failures, transactions, refused_producer) = Default::default();
+    pub fn new(gateway: Rc<Gateway>, peer: SocketAddr, local: SocketAddr, socket: SocketWatch) -> Self {
+        let (login, caller, readers, failures, refused_producer) = Default::default();
         Self {
             fence: Fence::new(&gateway),
             gateway,
             peer,
             local,
+            socket,
             login,
             caller,
             readers,
             failures,
-            transactions,
             refused_producer,
         }
     }
@@ -137,18 +135,6 @@ impl Session {
         } else if failures.len() < MAX_FAILURES {
             failures.entry(key).or_insert(batch);
         }
-    }
-
-    pub fn note_transaction(&self, (producer, count): Serial) {
-        let mut transactions = self.transactions.borrow_mut();
-        if transactions.len() >= MAX_TRANSACTIONS {
-            transactions.clear();
-        }
-        transactions.insert(producer, count);
-    }
-
-    pub fn has_seen(&self, (producer, count): Serial) -> bool {
-        self.transactions.borrow().get(&producer) == Some(&count)
     }
 
     pub fn has_too_many_failures(&self) -> bool {

@@ -12,14 +12,14 @@ use tokio::net::TcpStream;
 
 pub(crate) struct Socket(Rc<RefCell<TcpStream>>);
 
-/// Observes a [`Socket`] without keeping it open.
+/// Observes a [`Socket`] without keeping it open. The default stands for a stream that is no socket, and stays open.
 #[derive(Default)]
-pub(crate) struct SocketWatch(Weak<RefCell<TcpStream>>);
+pub(crate) struct SocketWatch(Option<Weak<RefCell<TcpStream>>>);
 
 impl Socket {
     pub fn watched(stream: TcpStream) -> (Self, SocketWatch) {
         let stream = Rc::new(RefCell::new(stream));
-        let watch = SocketWatch(Rc::downgrade(&stream));
+        let watch = SocketWatch(Some(Rc::downgrade(&stream)));
         (Self(stream), watch)
     }
 }
@@ -27,7 +27,8 @@ impl Socket {
 impl SocketWatch {
     /// Whether either side has closed the connection. It takes no system call.
     pub fn is_closed(&self) -> bool {
-        let Some(stream) = self.0.upgrade() else { return true };
+        let Some(socket) = &self.0 else { return false };
+        let Some(stream) = socket.upgrade() else { return true };
         let ready = stream.borrow().ready(Interest::READABLE).now_or_never();
         matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }

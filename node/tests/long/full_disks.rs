@@ -165,7 +165,8 @@ fn transactions_end_on_a_full_disk() {
 
     // Imitations get only a bounded space.
     let imitation = format!("{}\n", "x".repeat(300_000));
-    let append = || outcome(server.command(&["append", "logs", "--header", "kafka.ending=", "--timeout", "3s"]), &imitation);
+    let append =
+        || outcome(server.command(&["append", "logs", "--header", "kafka.ending=", "--timeout", "3s"]), &imitation);
     assert_eq!([(); 4].map(|()| append().is_ok()), [true, true, true, false]);
 }
 

@@ -216,11 +216,8 @@ fn a_group_survives_its_coordinators_without_a_rebalance() {
     assert_eq!(successor.call(3, &sync_request("g", &member, 2)).error_code, 0);
     kafka.send(8, &commit(3));
     nodes.thaw(first);
-    assert_ne!(
-        kafka.receive::<OffsetCommitRequest>(8).topics[0].partitions[0].error_code,
-        0,
-        "a stale commit is stored"
-    );
+    assert!(kafka.read_frame().is_err(), "a stale commit is executed");
+    let mut kafka = Kafka::connect(&addresses[first]);
     assert_eq!(until("the first node coordinates again", || kafka.committed("g", "t")), 2);
 
     nodes.stop(&[first]);

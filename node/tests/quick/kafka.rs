@@ -119,6 +119,52 @@ fn a_group_continues_after_a_restart_without_a_rebalance() {
 }
 
 #[test]
+fn late_requests_of_a_static_member_neither_rewind_nor_displace_it() {
+    let up = Up::start();
+    let [mut late_join, mut late_commit, mut kafka] = [(); 3].map(|()| up.with_topic());
+    let join = join_request("g", "").with_group_instance_id(Some(s("a")));
+    let member = kafka.call(5, &join).member_id.to_string();
+    assert_eq!(kafka.call(3, &sync_request("g", &member, 1)).error_code, 0);
+    let commit =
+        |offset| commit_request("g", "t", offset, "").with_member_id(s(&member)).with_generation_id_or_member_epoch(1);
+    // A connection's own commits are no reason for doubt, although its client has not waited for their answers.
+    for offset in [1, 3, 2] {
+        kafka.send(8, &commit(offset));
+    }
+    assert_eq!([(); 3].map(|()| kafka.receive::<OffsetCommitRequest>(8).topics[0].partitions[0].error_code), [0; 3]);
+
+    let load_in_progress = 14;
+    assert_eq!(late_commit.commit(&commit(1)), Err(load_in_progress));
+    assert_eq!(late_join.call(5, &join).error_code, load_in_progress);
+    assert_eq!(kafka.committed("g", "t"), Ok(2));
+    // A client that still waits repeats its request.
+    assert_eq!((late_commit.commit(&commit(1)), late_join.call(5, &join).error_code), (Ok(()), 0));
+}
+
+#[test]
+fn an_idle_group_is_kept_while_its_records_exist() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    kafka.produce("t", batch(NO_PRODUCER, 0..4)).unwrap();
+    kafka.call(2, &delete_records_request("t", 2));
+    kafka.commit(&commit_request("recent", "t", 0, "")).unwrap();
+    // Commits from 1970, in the layout of `group/state.rs`. Groups are checked in the order of their names.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = flexlog_client::Client::connect(&up.server.address).await.unwrap();
+        let groups = client.existing_color("kafka.groups").await.unwrap();
+        for (name, offset) in [(b'a', 2), (b'b', 1)] {
+            let record = [&[2, name, 1][..], &[0; 8], b"\x01\x01\x02\x02t\0\0\0\0\x01", &[0; 7], &[offset, 1, 0]];
+            groups.append(record.concat()).await.unwrap();
+        }
+    });
+    let up = up.restart();
+    let mut kafka = up.connect();
+    flexlog_testkit::until("the group without records is deleted", || kafka.committed("b", "t") == Ok(-1));
+    assert_eq!(["a", "recent"].map(|group| kafka.committed(group, "t")), [Ok(2), Ok(0)]);
+}
+
+#[test]
 fn a_color_with_the_name_of_an_internal_one_is_left_alone() {
     let up = Up::start();
     up.server.run_with(&["append", "kafka.groups"], b"mine\n");

@@ -31,10 +31,20 @@ type Offsets = BTreeMap<String, BTreeMap<i32, Committed>>;
 /// The partitions for which an open transaction has an offset.
 type Unstable = BTreeMap<String, BTreeSet<i32>>;
 
+/// Who changes a group's offsets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Committer {
+    /// A member or a transaction. Its late request must not overwrite newer offsets.
+    Participant,
+    /// It may be a tool, which means to overwrite them, and does not repeat a refused request.
+    Outsider,
+}
+
 /// Stores the change that `change` makes of the valid ones, at the time when it is appended.
 async fn store(
     session: &Session,
     live: &Live,
+    committer: Committer,
     checked: &Checked,
     change: impl Fn(Vec<OffsetChange>) -> Result<Change>,
 ) -> Result<()> {
@@ -46,7 +56,24 @@ async fn store(
     if changes.is_empty() {
         return change(changes).map(drop);
     }
-    live.write(&session.gateway, || change(changes.clone())).await
+    let sent_at = || {
+        let state = session.gateway.groups.store.state();
+        BTreeSet::from_iter(changes.iter().filter_map(|(key, _)| state.sent_at(live.name(), key)))
+    };
+    let decide = || {
+        let change = change(changes.clone())?;
+        if committer == Committer::Participant {
+            for time in sent_at() {
+                session.check_follows_stored(time)?;
+            }
+        }
+        Ok(change)
+    };
+    live.write(&session.gateway, decide).await?;
+    for time in sent_at() {
+        session.fence.note_own_change(time);
+    }
+    Ok(())
 }
 
 /// Writes each partition's own failure, or else that of the whole request.
@@ -95,7 +122,8 @@ pub(super) async fn commit(session: &Session, r: &mut Reader, w: &mut Writer) ->
     let stored = match &live {
         Ok(live) => {
             let is_member = || live.change(|group| group.check_commit(&identity, generation, Instant::now()));
-            store(session, live, &checked, |changes| is_member().map(|()| Change::Offsets(changes))).await
+            let committer = if generation < 0 { Committer::Outsider } else { Committer::Participant };
+            store(session, live, committer, &checked, |changes| is_member().map(|()| Change::Offsets(changes))).await
         }
         Err(_) => Ok(()),
     };
@@ -133,7 +161,7 @@ pub(super) async fn commit_in_transaction(session: &Session, r: &mut Reader, w: 
                 live.change(|group| group.check_transactional_commit(&identity, generation, Instant::now()))?;
                 Ok(Change::Pending(changes.into_iter().map(|(key, it)| ((key, producer.id), it)).collect()))
             };
-            store(session, live, &checked, pending).await
+            store(session, live, Committer::Participant, &checked, pending).await
         }
         Err(_) => Ok(()),
     };
@@ -164,7 +192,7 @@ async fn offsets_of(session: &Session, group: &str, wanted: Option<&ByTopic<i32>
     let wanted: Option<HashSet<&String>> = wanted.map(|topics| topics.iter().map(|(name, _)| name).collect());
     let (mut offsets, mut unstable) = (Offsets::new(), Unstable::new());
     if let Some(stored) = store.state().get(group) {
-        for ((topic, index), _) in stored.pending.keys() {
+        for (topic, index) in stored.pending.keys() {
             unstable.entry(topic.clone()).or_default().insert(*index);
         }
         for ((topic, index), committed) in &stored.offsets {
@@ -260,7 +288,9 @@ pub(super) async fn delete(session: &Session, r: &mut Reader, w: &mut Writer) ->
             if subscribed.contains(topic) { Err(Code::GROUP_SUBSCRIBED_TO_TOPIC.into()) } else { Ok(None) }
         };
         let checked = each_partition(wanted, authorize, async |_, allowed, index| (index, allowed.clone())).await;
-        store(session, &live, &checked, |changes| Ok(Change::Offsets(changes))).await.map(|()| checked)
+        store(session, &live, Committer::Outsider, &checked, |changes| Ok(Change::Offsets(changes)))
+            .await
+            .map(|()| checked)
     };
     let deleted = deleted.await;
     write_outcomes(w.code(&deleted).throttle(0), deleted.unwrap_or_default(), &Ok(()));

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::error::{Code, Result};
-use crate::group::coordinator::Access;
+use crate::group::coordinator::{Access, Live};
 use crate::group::membership::{Identity, Joined, Profile};
 use crate::group::rebalance::Join;
 use crate::session::Session;
@@ -19,6 +19,11 @@ pub(super) fn identity(r: &mut Reader, version: i16) -> Decoded<Identity> {
 
 fn millis(millis: i32) -> Duration {
     Duration::from_millis(millis.max(0) as u64)
+}
+
+/// A late request must not displace a static member that has joined since.
+fn check_displacement(session: &Session, live: &Live, identity: &Identity) -> Result<()> {
+    live.inspect(|group| group.displaced_since(identity)).map_or(Ok(()), |since| session.fence.check_follows(since))
 }
 
 pub(super) async fn join(session: &Session, client_id: String, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
@@ -46,6 +51,7 @@ pub(super) async fn join(session: &Session, client_id: String, r: &mut Reader, w
     let mut resumed = None;
     let joined: Result<Joined> = async {
         let live = session.group(&name, Access::Use).await?;
+        check_displacement(session, &live, &join.profile.identity)?;
         live.reserve(session, join.profile.bytes())?;
         let reply = live.change(|group| group.join(join, Instant::now()))?;
         if can_skip_assignment {
@@ -113,6 +119,9 @@ pub(super) async fn leave(session: &Session, r: &mut Reader, w: &mut Writer) -> 
     let members = if r.version < 3 { vec![identity(r, i16::MAX)?] } else { r.array(member)? };
     let outcomes = async {
         let live = session.group(&name, Access::Use).await?;
+        for member in &members {
+            check_displacement(session, &live, member)?;
+        }
         let leave = |member| live.change(|group| group.leave(member, Instant::now()));
         let outcomes: Vec<Result<()>> = members.iter().map(leave).collect();
         live.save(&session.gateway).await?;

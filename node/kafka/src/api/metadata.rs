@@ -55,7 +55,12 @@ pub(super) async fn named(session: &Session, name: &str, may_create: bool) -> Re
             }
             session.authorize(Right::Append, "kafka-create", name)?;
             let client = session.caller()?.client().await?;
-            gateway.topics.ensure(client, name, gateway.config.partitions).await
+            let created = session.promptly(Box::pin(gateway.topics.ensure(client, name, gateway.config.partitions)));
+            created.await.unwrap_or_else(|| {
+                // The client asks again, on a connection that is not late.
+                session.fence.refuse();
+                Err(Code::LEADER_NOT_AVAILABLE.into())
+            })
         }
         topic => topic,
     }

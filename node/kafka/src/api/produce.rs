@@ -74,7 +74,7 @@ pub(crate) async fn start(
     // The wait for rate limits does not count against the timeout.
     let mut admission = None;
     if let Ok(caller) = session.caller() {
-        let is_abandoned = || is_answered && source.socket.is_closed();
+        let is_abandoned = || is_answered && session.socket.is_closed();
         let limited = limited_partitions(session, caller, &batches, is_abandoned).await;
         if !limited.is_empty() {
             let admitted = throttle::admit(&caller.admitting, &limited, is_abandoned).await;
@@ -89,7 +89,8 @@ pub(crate) async fn start(
 
     let timeout = timeout.max(if is_answered { MIN_TIMEOUT } else { UNANSWERED_TIMEOUT });
     let deadline = Instant::now() + timeout;
-    let terms = Terms { timeout, deadline, is_answered, admission: admission.is_some().then(random_id) };
+    let arrival = session.fence.arrival();
+    let terms = Terms { arrival, timeout, deadline, is_answered, admission: admission.is_some().then(random_id) };
     let transaction = match transactional_id {
         Some(id) => Some((id.clone(), Box::pin(catch_up(session, &id)).await)),
         None => None,

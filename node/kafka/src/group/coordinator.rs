@@ -1,7 +1,7 @@
 //! The groups that this gateway coordinates: who may use them, their timers, and the storing of their changes.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::expiry;
 use super::rebalance::Group;
 use super::state::{Change, StoredGroup, Version};
 use super::store::{Store, unix_secs};
@@ -23,9 +24,8 @@ use crate::{Principal, Right, internal};
 const MAX_NAME_BYTES: usize = 255;
 const TICK: Duration = Duration::from_millis(100);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(5);
-/// How long a group without members is kept, in seconds: Kafka's defaults with offsets and without.
-const KEEP_OFFSETS_SECS: i64 = 7 * 24 * 3600;
-const KEEP_EMPTY_SECS: i64 = 600;
+/// How often the offsets of idle groups are compared with their partitions.
+const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
 /// The most groups that maintenance changes at once.
 const CHANGES_AT_ONCE: usize = 16;
 
@@ -83,6 +83,10 @@ impl Live {
     fn abandon(&self) {
         self.is_abandoned.set(true);
         self.group.borrow_mut().abandon();
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     pub fn exists(&self, gateway: &Gateway) -> bool {
@@ -219,8 +223,17 @@ impl Coordinator {
                 }
             }
         };
+        let expire = async {
+            groups.store.wait_until(|_| true).await;
+            sleep(MAINTAIN_EVERY).await;
+            loop {
+                groups.delete_spent(gateway).await;
+                sleep(EXPIRE_EVERY).await;
+            }
+        };
         tokio::select! {
             never = groups.store.run() => never,
+            never = expire => never,
             never = tick => never,
             never = maintain => never,
         }
@@ -246,35 +259,57 @@ impl Coordinator {
     /// Loads the groups whose members may all be gone, deletes unused groups, and copies old ones forward.
     async fn maintain(&self, gateway: &Gateway) {
         let (now, is_coordinated) = (unix_secs(), gateway.coordinated());
+        let evicted = HashSet::<String>::from_iter(expiry::evicted(&self.store.state(), now));
+        let is_due = |name: &str, group: &StoredGroup| {
+            expiry::is_idle(group, now) && (group.offsets.is_empty() || evicted.contains(name))
+        };
         let needs_work = |name: &str, group: &StoredGroup| {
             let is_orphaned = !group.membership.members.is_empty() && !self.live.borrow().contains_key(name);
-            (is_orphaned || has_expired(group, now) || self.store.needs_copy(group.base_bytes)) && is_coordinated(name)
+            (is_orphaned || is_due(name, group) || self.store.needs_copy(group.base_bytes)) && is_coordinated(name)
         };
         let names = self.store.names(needs_work);
         if names.is_empty() || self.store.catch_up().await.is_err() {
             return;
         }
         let work = async |name: String| {
+            if self.store.state().get(&name).is_some_and(|group| is_due(&name, group)) {
+                if self.delete_idle(&name, now).await && evicted.contains(&name) {
+                    tracing::warn!(group = name, "the consumer groups are at their size limit: an idle one is deleted");
+                }
+                return;
+            }
             let live = self.load(&name);
             let _turn = live.writing.lock().await;
-            let is_due = |stored: &StoredGroup| has_expired(stored, now) && live.inspect(Group::is_idle);
-            // A failure is met again in the next round.
-            let _ = if self.store.state().get(&name).is_some_and(is_due) {
-                tracing::info!(group = name, "a consumer group is deleted, as it has had no members for long");
-                self.store.change(&name, "", |stored| Ok(stored.filter(|it| is_due(it)).map(|_| Change::Delete))).await
-            } else if self.store.state().get(&name).is_some_and(|group| self.store.needs_copy(group.base_bytes)) {
-                self.store.copy_forward(&name).await
-            } else {
-                Ok(())
-            };
+            if self.store.state().get(&name).is_some_and(|group| self.store.needs_copy(group.base_bytes)) {
+                // A failure is met again in the next round.
+                let _ = self.store.copy_forward(&name).await;
+            }
         };
         stream::iter(names).for_each_concurrent(CHANGES_AT_ONCE, work).await;
     }
-}
 
-fn has_expired(group: &StoredGroup, now: i64) -> bool {
-    let kept = if group.offsets.is_empty() { KEEP_EMPTY_SECS } else { KEEP_OFFSETS_SECS };
-    group.membership.members.is_empty() && group.pending.is_empty() && now.saturating_sub(group.used_at) > kept
+    /// Deletes the idle groups whose records are gone.
+    async fn delete_spent(&self, gateway: &Gateway) {
+        let (now, is_coordinated) = (unix_secs(), gateway.coordinated());
+        for name in self.store.names(|name, group| expiry::is_idle(group, now) && is_coordinated(name)) {
+            if expiry::has_only_spent_offsets(gateway, &name).await && self.store.catch_up().await.is_ok() {
+                self.delete_idle(&name, now).await;
+            }
+        }
+    }
+
+    /// Deletes a group unless it is in use again, and returns whether it is gone. The store must have caught up.
+    async fn delete_idle(&self, name: &str, now: i64) -> bool {
+        let live = self.load(name);
+        let _turn = live.writing.lock().await;
+        let is_due = |stored: &&StoredGroup| expiry::is_idle(stored, now) && live.inspect(Group::is_idle);
+        let deleted = self.store.change(name, "", |stored| Ok(stored.filter(is_due).map(|_| Change::Delete))).await;
+        let is_gone = deleted.is_ok() && self.store.state().get(name).is_none();
+        if is_gone {
+            tracing::info!(group = name, "a consumer group is deleted, as it has had no members for long");
+        }
+        is_gone
+    }
 }
 
 impl Session {
@@ -353,19 +388,5 @@ impl Session {
             listed.extend(is_shown(name, &group.owner).then(|| Listed { name: name.clone(), protocol_type, state }));
         }
         Ok(listed)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::state::Committed;
-    use super::*;
-
-    #[test]
-    fn a_group_without_members_expires() {
-        let mut group = StoredGroup::default();
-        assert_eq!([600, 601].map(|now| has_expired(&group, now)), [false, true]);
-        group.offsets.insert(("t".to_owned(), 0), Committed::new(7, String::new()));
-        assert_eq!([604_800, 604_801].map(|now| has_expired(&group, now)), [false, true]);
     }
 }

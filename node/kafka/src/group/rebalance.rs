@@ -61,13 +61,16 @@ struct Member {
     deadline: Instant,
     /// Known only from the store, where a static member's id may be outdated.
     is_restored: bool,
+    /// When it has last joined, or was restored.
+    since: Instant,
     joining: Waiter<Joined>,
     syncing: Waiter<Bytes>,
 }
 
 impl Member {
     fn new(profile: Profile, now: Instant) -> Self {
-        Self { deadline: now + profile.session_timeout, profile, is_restored: false, joining: None, syncing: None }
+        let deadline = now + profile.session_timeout;
+        Self { deadline, profile, is_restored: false, since: now, joining: None, syncing: None }
     }
 
     fn renew(&mut self, now: Instant) {
@@ -169,6 +172,14 @@ impl Group {
         let found =
             self.profiles().find(|profile| instance.is_some() && profile.identity.instance.as_ref() == instance);
         found.map(|profile| profile.identity.id.clone())
+    }
+
+    /// Since when the static member is known that a request would replace or remove without naming its id.
+    pub fn displaced_since(&self, identity: &Identity) -> Option<Instant> {
+        if !identity.id.is_empty() {
+            return None;
+        }
+        Some(self.members.get(&self.id_of(identity.instance.as_ref())?)?.since)
     }
 
     fn member(&mut self, identity: &Identity, now: Instant) -> Result<&mut Member> {

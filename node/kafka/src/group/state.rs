@@ -9,9 +9,10 @@
 //! ```
 //!
 //! Fields are in the flexible encoding of Kafka's protocol. A *base* begins an append that has a group's whole state.
-//! Everything before the oldest base can be trimmed.
+//! Everything before the oldest base can be trimmed. Pending offsets are stored in the order in which they were sent.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Instant;
 
 use bytes::Bytes;
 use flexlog_client::SeqNum;
@@ -20,7 +21,7 @@ use uuid::Uuid;
 use super::membership::Membership;
 use crate::error::Malformed;
 use crate::transaction::state::Transaction;
-use crate::transaction::table::{Stored, Table};
+use crate::transaction::table::{Learned, Stored, Table};
 use crate::wire::{Decoded, Reader, Writer};
 
 /// The memory that a group takes besides its members and offsets, and an offset besides its texts.
@@ -169,7 +170,8 @@ pub(crate) struct StoredGroup {
     pub version: Version,
     pub membership: Membership,
     pub offsets: BTreeMap<(String, i32), Committed>,
-    pub pending: BTreeMap<PendingKey, Committed>,
+    /// For each partition, the offsets of open transactions with their producers, in the order of sending.
+    pub pending: BTreeMap<(String, i32), Vec<(i64, Committed)>>,
     membership_bytes: usize,
     offset_bytes: usize,
     pub pending_bytes: usize,
@@ -185,7 +187,7 @@ fn offset_bytes((topic, _): &(String, i32), committed: Option<&Committed>) -> us
     committed.map_or(0, |committed| OFFSET_OVERHEAD_BYTES + topic.len() + committed.metadata.len())
 }
 
-fn pending_bytes((key, _): &PendingKey, committed: Option<&Committed>) -> usize {
+fn pending_bytes(key: &(String, i32), committed: Option<&Committed>) -> usize {
     committed.map_or(0, |_| PENDING_OVERHEAD_BYTES + offset_bytes(key, committed))
 }
 
@@ -194,9 +196,33 @@ impl StoredGroup {
         GROUP_OVERHEAD_BYTES + self.membership_bytes + self.offset_bytes + self.pending_bytes
     }
 
-    /// The offsets that open transactions have for a partition.
-    pub fn pending_of(&self, key: &(String, i32)) -> impl Iterator<Item = &PendingKey> {
-        self.pending.range((key.clone(), i64::MIN)..=(key.clone(), i64::MAX)).map(|(key, _)| key)
+    /// The producers whose open transactions have an offset for a partition, in the order of sending.
+    pub fn pending_of(&self, key: &(String, i32)) -> impl Iterator<Item = i64> {
+        self.pending.get(key).into_iter().flatten().map(|(producer, _)| *producer)
+    }
+
+    fn pending_offset(&self, key: &(String, i32), producer: i64) -> Option<&Committed> {
+        self.pending.get(key)?.iter().find(|(own, _)| *own == producer).map(|(_, committed)| committed)
+    }
+
+    /// T7: the removals of the pending offsets that were sent before those which a change commits.
+    pub fn outdated_by(&self, change: &Change) -> Vec<(PendingKey, Option<Committed>)> {
+        let mut outdated = Vec::new();
+        match change {
+            Change::Offsets(changes) => {
+                for (key, _) in changes {
+                    outdated.extend(self.pending_of(key).map(|producer| ((key.clone(), producer), None)));
+                }
+            }
+            Change::Settle { producer, is_committed: true } => {
+                for (key, sent) in &self.pending {
+                    let earlier = sent.iter().position(|(own, _)| own == producer).unwrap_or(0);
+                    outdated.extend(sent[..earlier].iter().map(|(other, _)| ((key.clone(), *other), None)));
+                }
+            }
+            _ => {}
+        }
+        outdated
     }
 
     fn put_offset(&mut self, key: (String, i32), committed: Option<Committed>) {
@@ -205,17 +231,25 @@ impl StoredGroup {
         self.offsets.extend(committed.map(|committed| (key, committed)));
     }
 
-    fn put_pending(&mut self, key: PendingKey, committed: Option<Committed>) {
-        self.pending_bytes -= pending_bytes(&key, self.pending.remove(&key).as_ref());
+    /// Returns the producer's previous offset.
+    fn put_pending(&mut self, (key, producer): PendingKey, committed: Option<Committed>) -> Option<Committed> {
+        let mut sent = self.pending.remove(&key).unwrap_or_default();
+        let previous = sent.iter().position(|(own, _)| *own == producer).map(|index| sent.remove(index).1);
+        self.pending_bytes -= pending_bytes(&key, previous.as_ref());
         self.pending_bytes += pending_bytes(&key, committed.as_ref());
-        self.pending.extend(committed.map(|committed| (key, committed)));
+        sent.extend(committed.map(|committed| (producer, committed)));
+        if !sent.is_empty() {
+            self.pending.insert(key, sent);
+        }
+        previous
     }
 
     fn settle(&mut self, producer: i64, is_committed: bool) {
-        for (key, committed) in Vec::from_iter(self.pending.extract_if(.., |key, _| key.1 == producer)) {
-            self.pending_bytes -= pending_bytes(&key, Some(&committed));
+        let own = self.pending.keys().filter(|key| self.pending_offset(key, producer).is_some());
+        for key in Vec::from_iter(own.cloned()) {
+            let committed = self.put_pending((key.clone(), producer), None);
             if is_committed {
-                self.put_offset(key.0, Some(committed));
+                self.put_offset(key, committed);
             }
         }
     }
@@ -235,8 +269,9 @@ impl StoredGroup {
             Change::Offsets(changes) => self.offset_bytes_after(changes) - self.offset_bytes,
             Change::Pending(changes) => changes
                 .iter()
-                .map(|(key, new)| {
-                    pending_bytes(key, new.as_ref()).saturating_sub(pending_bytes(key, self.pending.get(key)))
+                .map(|((key, producer), new)| {
+                    let old = self.pending_offset(key, *producer);
+                    pending_bytes(key, new.as_ref()).saturating_sub(pending_bytes(key, old))
                 })
                 .sum(),
             Change::Delete | Change::Settle { .. } | Change::Transaction(_) => 0,
@@ -248,9 +283,12 @@ impl StoredGroup {
         let offsets = self.offsets.iter().map(|(key, committed)| (key.clone(), Some(committed.clone())));
         let mut changes =
             vec![Change::Members(self.version, self.membership.clone()), Change::Offsets(offsets.collect())];
-        if !self.pending.is_empty() {
-            changes
-                .push(Change::Pending(self.pending.iter().map(|(key, it)| (key.clone(), Some(it.clone()))).collect()));
+        let mut pending = Vec::new();
+        for (key, sent) in &self.pending {
+            pending.extend(sent.iter().map(|(producer, it)| ((key.clone(), *producer), Some(it.clone()))));
+        }
+        if !pending.is_empty() {
+            changes.push(Change::Pending(pending));
         }
         let entry = |(is_base, change)| Entry {
             group: name.to_owned(),
@@ -263,9 +301,31 @@ impl StoredGroup {
     }
 }
 
+/// When this gateway has learned of the last new offset that a group was sent, by topic and partition.
+#[derive(Default)]
+struct SentTimes(BTreeMap<String, BTreeMap<i32, Instant>>);
+
+impl SentTimes {
+    fn note(&mut self, (topic, index): &(String, i32), now: Instant) {
+        self.0.entry(topic.clone()).or_default().insert(*index, now);
+    }
+
+    /// Forgets the partitions for which the group has no offset.
+    fn retain_those_of(&mut self, group: &StoredGroup) {
+        self.0.retain(|topic, times| {
+            times.retain(|index, _| {
+                let key = (topic.clone(), *index);
+                group.offsets.contains_key(&key) || group.pending.contains_key(&key)
+            });
+            !times.is_empty()
+        });
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct State {
     groups: BTreeMap<String, StoredGroup>,
+    sent: HashMap<String, SentTimes>,
     pub transactions: Table,
     bytes_by_owner: HashMap<String, usize>,
     bytes: usize,
@@ -280,6 +340,11 @@ impl State {
 
     pub fn groups(&self) -> impl Iterator<Item = (&String, &StoredGroup)> {
         self.groups.iter()
+    }
+
+    /// When this gateway has learned of the last new offset for a partition, whether plain or in a transaction.
+    pub fn sent_at(&self, group: &str, (topic, index): &(String, i32)) -> Option<Instant> {
+        self.sent.get(group)?.0.get(topic)?.get(index).copied()
     }
 
     /// The size of all groups.
@@ -297,11 +362,13 @@ impl State {
         number: SeqNum,
         size: usize,
         Entry { group: name, owner, used_at, is_base, change }: Entry,
+        now: Instant,
     ) {
         self.applied_bytes += size as u64;
         if let Change::Transaction(transaction) = change {
-            let (last, base_bytes) = (number, self.applied_bytes);
-            let stored = transaction.map(|transaction| Stored { owner, used_at, transaction, last, base_bytes });
+            let (last, base_bytes, learned) = (number, self.applied_bytes, Learned::at(now));
+            let stored =
+                transaction.map(|transaction| Stored { owner, used_at, transaction, last, base_bytes, learned });
             return self.transactions.put(name, stored);
         }
         let before = self.groups.remove(&name).inspect(|group| {
@@ -309,6 +376,7 @@ impl State {
             self.bytes_by_owner.entry(group.owner.clone()).and_modify(|bytes| *bytes -= group.bytes());
         });
         let Some(mut group) = before.or_else(|| is_base.then(StoredGroup::default)) else { return };
+        let mut sent = self.sent.remove(&name).unwrap_or_default();
         match change {
             Change::Members(version, membership) => {
                 group.membership_bytes = membership.bytes();
@@ -316,11 +384,17 @@ impl State {
             }
             Change::Offsets(changes) => {
                 for (key, committed) in changes {
+                    if group.offsets.get(&key) != committed.as_ref() {
+                        sent.note(&key, now);
+                    }
                     group.put_offset(key, committed);
                 }
             }
             Change::Pending(changes) => {
                 for (key, committed) in changes {
+                    if committed.is_some() && group.pending_offset(&key.0, key.1) != committed.as_ref() {
+                        sent.note(&key.0, now);
+                    }
                     group.put_pending(key, committed);
                 }
             }
@@ -329,7 +403,9 @@ impl State {
         }
         if is_base {
             (group.base, group.base_bytes) = (number, self.applied_bytes);
+            sent.retain_those_of(&group);
         }
+        self.sent.insert(name.clone(), sent);
         self.bytes += group.bytes();
         *self.bytes_by_owner.entry(owner.clone()).or_default() += group.bytes();
         self.groups.insert(name, StoredGroup { owner, used_at, last: number, ..group });
@@ -362,7 +438,7 @@ mod tests {
     fn replay(log: &[Vec<u8>], from: usize) -> State {
         let mut state = State::default();
         for (number, bytes) in (0..).zip(log).skip(from) {
-            state.apply(SeqNum::from_raw(number), 0, Entry::decode(bytes.clone().into()).unwrap());
+            state.apply(SeqNum::from_raw(number), 0, Entry::decode(bytes.clone().into()).unwrap(), Instant::now());
         }
         state
     }
@@ -391,6 +467,24 @@ mod tests {
         assert!(log.iter().all(|record| record.len() < 1 << 20));
         let state = replay(&log, 0);
         assert_eq!(state.get("g").map(|group| (group.offsets.len(), group.base.to_raw())), Some((40_000, 0)));
+    }
+
+    #[test]
+    fn the_order_of_sending_survives_a_copy_and_decides_what_a_commit_outdates() {
+        let key = ("t".to_owned(), 0);
+        let send = |producer: i64| {
+            let change =
+                Change::Pending(vec![((key.clone(), producer), Some(Committed::new(producer, String::new())))]);
+            Entry { change, ..commit(0, &Committed::new(0, String::new())) }.encode().unwrap()
+        };
+        let copy = replay(&[9, 3, 5, 9].map(send), 0).get("g").unwrap().copy("g");
+        let state = replay(&Vec::from_iter(copy.iter().map(|entry| entry.encode().unwrap())), 0);
+        let outdated = |producer, is_committed| {
+            let removals = state.get("g").unwrap().outdated_by(&Change::Settle { producer, is_committed });
+            Vec::from_iter(removals.into_iter().map(|((_, producer), _)| producer))
+        };
+        assert_eq!([3, 5, 9, 4].map(|producer| outdated(producer, true)), [vec![], vec![3], vec![3, 5], vec![]]);
+        assert_eq!(outdated(9, false), [0; 0]);
     }
 
     proptest! {

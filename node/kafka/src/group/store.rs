@@ -3,11 +3,12 @@
 //! Each of them is a tag, and each append is conditional on the tag's last number. So a change is stored only if its writer
 //! has seen all earlier ones, whichever gateways take themselves for the coordinator.
 
-use std::cell::{Ref, RefCell};
-use std::time::{Duration, SystemTime};
+use std::cell::{Cell, Ref, RefCell};
+use std::time::{Duration, Instant, SystemTime};
 
 use flexlog_client::{AppendError, Client, Condition, Event, Log, PrevOutcome, Record, SeqNum, Tag};
 use flexlog_protocol::quota::KEY_PREFIX;
+use flexlog_protocol::transaction::mark_ending;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
@@ -19,7 +20,7 @@ use crate::internal::{self, GROUPS};
 use crate::transaction::state::{Outcome, Serial};
 
 /// The size of all groups, which every gateway has in memory. While rights are on, one principal gets half.
-const MAX_BYTES: usize = 64 << 20;
+pub(super) const MAX_BYTES: usize = 64 << 20;
 /// The size of one group's offsets, and of its members, so that each fits into a record.
 const MAX_PART_BYTES: usize = 1_000_000;
 /// The size of one group's pending offsets, so that a whole group fits into an append.
@@ -97,6 +98,32 @@ fn exceeds_offsets(group: &StoredGroup, change: &Change) -> bool {
     }
 }
 
+/// T7: an offset that was sent later wins, whichever is committed first. The removals of earlier ones are explicit, so
+/// that gateways of all releases derive the same state.
+fn with_outdated(group: &StoredGroup, entry: Entry) -> Vec<Entry> {
+    let outdated = group.outdated_by(&entry.change);
+    if outdated.is_empty() {
+        return vec![entry];
+    }
+    let (group, owner) = (entry.group.clone(), entry.owner.clone());
+    let removal = Entry { group, owner, used_at: entry.used_at, is_base: false, change: Change::Pending(outdated) };
+    vec![entry, removal]
+}
+
+/// Whether an append that begins with this entry is a step in ending a transaction, which a full shard takes too.
+fn ends_transaction(state: &State, entry: &Entry) -> bool {
+    match &entry.change {
+        Change::Transaction(Some(new)) => {
+            let old = state.transactions.get(&entry.group).map(|stored| stored.transaction.phase);
+            old.is_some_and(|old| old.is_unfinished() && old != new.phase)
+        }
+        Change::Settle { .. } => true,
+        // It stands for the settlement of a missing group.
+        Change::Delete => state.get(&entry.group).is_none(),
+        Change::Transaction(None) | Change::Members(..) | Change::Offsets(_) | Change::Pending(_) => false,
+    }
+}
+
 pub(crate) struct Store {
     client: Client,
     /// `None` until the color is found. The first change creates it, so that a backup can still be restored before.
@@ -105,12 +132,14 @@ pub(crate) struct Store {
     state: RefCell<State>,
     /// All records below this number are applied. `None` while the state is being read from the start.
     applied: watch::Sender<Option<SeqNum>>,
+    /// When the state was last read from the start.
+    loaded_at: Cell<Instant>,
 }
 
 impl Store {
     pub fn new(client: Client) -> Self {
         let (log, found, state, applied) = Default::default();
-        Self { client, log, found, state, applied }
+        Self { client, log, found, state, applied, loaded_at: Cell::new(Instant::now()) }
     }
 
     /// The borrow must not be held across an await.
@@ -121,6 +150,10 @@ impl Store {
     /// Whether the state is whole, if possibly a moment old.
     pub fn is_loaded(&self) -> bool {
         self.applied.borrow().is_some()
+    }
+
+    pub fn loaded_at(&self) -> Instant {
+        self.loaded_at.get()
     }
 
     async fn open(&self, creates: bool) -> Result<Option<Log>> {
@@ -191,15 +224,16 @@ impl Store {
 
     async fn follow(&self, log: &Log) -> Result<!> {
         let mut events = log.subscribe(SeqNum::MIN);
-        let (mut next, mut loaded_at) = (SeqNum::MIN, end_of(log).await?);
+        let (mut next, mut end) = (SeqNum::MIN, end_of(log).await?);
         loop {
-            if next >= loaded_at {
-                self.applied.send_replace(Some(next));
+            if next >= end && self.applied.send_replace(Some(next)).is_none() {
+                self.loaded_at.set(Instant::now());
             }
             next = match events.next().await.ok_or_else(|| Error::unavailable("the subscription has ended"))?? {
                 Event::Record { number, record } => {
+                    let size = record.payload().len() + 128;
                     match Entry::decode(record.payload().clone()) {
-                        Ok(entry) => self.state.borrow_mut().apply(number, record.payload().len() + 128, entry),
+                        Ok(entry) => self.state.borrow_mut().apply(number, size, entry, Instant::now()),
                         Err(_) => tracing::warn!(%number, "a record in '{GROUPS}' is not a gateway's, and is ignored"),
                     }
                     number.above()
@@ -207,7 +241,7 @@ impl Store {
                 Event::Trimmed { point } => {
                     // The bases that replace the trimmed records were appended before the trim.
                     self.reset();
-                    loaded_at = end_of(log).await?;
+                    end = end_of(log).await?;
                     point.above()
                 }
                 Event::Progress { upto } => upto,
@@ -223,11 +257,15 @@ impl Store {
             let mut met = None;
             loop {
                 self.wait_for(met.flatten().map_or(SeqNum::MIN, SeqNum::above)).await;
-                let (entries, known) = {
+                let (is_ending, entries, known) = {
                     let state = self.state();
-                    (decide(&state)?, key.last_in(&state))
+                    let entries = decide(&state)?;
+                    (entries.first().is_some_and(|it| ends_transaction(&state, it)), entries, key.last_in(&state))
                 };
-                let record = |entry: Entry| Ok(Record::with_tags(entry.encode()?, vec![tag.clone()])?);
+                let record = |entry: Entry| {
+                    let record = Record::with_tags(entry.encode()?, vec![tag.clone()])?;
+                    Ok(if is_ending { mark_ending(record)? } else { record })
+                };
                 let records = entries.into_iter().flat_map(Entry::split).map(record).collect::<Result<Vec<_>>>()?;
                 if records.is_empty() {
                     return Ok(());
@@ -287,24 +325,14 @@ impl Store {
                 return Err(if is_commit { Code::INVALID_COMMIT_OFFSET_SIZE } else { Code::GROUP_MAX_SIZE_REACHED }
                     .because(why));
             }
-            // T7: a later commit wins over an offset that a transaction commits afterwards.
-            let mut outdated = Vec::new();
-            if let (Change::Offsets(changes), false) = (&change, group.pending.is_empty()) {
-                outdated
-                    .extend(changes.iter().flat_map(|(key, _)| group.pending_of(key)).map(|key| (key.clone(), None)));
-            }
-            let entry = |change, is_base| Entry {
+            let entry = Entry {
                 group: name.into(),
                 owner: owner.into(),
                 used_at: unix_secs(),
-                is_base,
+                is_base: stored.is_none(),
                 change,
             };
-            let mut entries = vec![entry(change, stored.is_none())];
-            if !outdated.is_empty() {
-                entries.push(entry(Change::Pending(outdated), false));
-            }
-            Ok(entries)
+            Ok(with_outdated(group, entry))
         })
         .await
     }
@@ -315,11 +343,10 @@ impl Store {
         self.append(Key::Group(name), |state| {
             let Some(transaction) = state.transactions.ending(id, serial) else { return Ok(Vec::new()) };
             let is_committed = transaction.outcome_to_apply() == Some(Outcome::Commit);
-            let (owner, change) = match state.get(name) {
-                Some(group) => (group.owner.clone(), Change::Settle { producer: serial.0, is_committed }),
-                None => (String::new(), Change::Delete),
-            };
-            Ok(vec![Entry { group: name.to_owned(), owner, used_at: unix_secs(), is_base: false, change }])
+            let entry =
+                |owner, change| Entry { group: name.into(), owner, used_at: unix_secs(), is_base: false, change };
+            let Some(group) = state.get(name) else { return Ok(vec![entry(String::new(), Change::Delete)]) };
+            Ok(with_outdated(group, entry(group.owner.clone(), Change::Settle { producer: serial.0, is_committed })))
         })
         .await
     }

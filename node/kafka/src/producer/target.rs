@@ -7,20 +7,19 @@ use std::time::Duration;
 use flexlog_client::{AppendError, Condition, Pending};
 use flexlog_protocol::Guard;
 use flexlog_protocol::record::AppendHints;
+use flexlog_service::http::freeze::Arrival;
 use tokio::time::{Instant, sleep_until};
 
 use super::parts::Part;
 use super::transactional::Membership;
 use crate::callers::Appender;
-use crate::error::{Code, Result};
+use crate::error::{Code, Error, Result};
 use crate::partition::Partition;
 use crate::session::Session;
-use crate::socket::SocketWatch;
 
 /// The connection that batches come from.
 pub(crate) struct Source {
     pub session: Rc<Session>,
-    pub socket: SocketWatch,
     /// When the last probe will have shown whether the client has closed it.
     pub probed_by: Cell<Option<Instant>>,
 }
@@ -28,6 +27,7 @@ pub(crate) struct Source {
 /// What the batches of one request share.
 #[derive(Clone, Copy)]
 pub(crate) struct Terms {
+    pub arrival: Arrival,
     pub timeout: Duration,
     pub deadline: Instant,
     /// False with `acks=0`: such a client may leave at once, and never retries.
@@ -54,8 +54,12 @@ impl Target {
         if let Some(time) = self.source.probed_by.get().filter(|time| Instant::now() < *time) {
             sleep_until(time).await;
         }
-        self.source.session.lead(&self.topic, self.index, is_exclusive).await?;
-        if self.terms.is_answered && self.source.socket.is_closed() {
+        let session = &self.source.session;
+        session.lead(&self.topic, self.index, is_exclusive).await?;
+        if self.terms.is_answered && session.is_delayed(self.terms.arrival) {
+            return Err(Error::unavailable("a batch is not stored, since the node was frozen: send it again"));
+        }
+        if self.terms.is_answered && session.socket.is_closed() {
             return Err(Code::REQUEST_TIMED_OUT.because("a batch is not stored, since its producer has disconnected"));
         }
         // An append at the last moment would be stored after its timeout.

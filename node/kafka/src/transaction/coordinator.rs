@@ -1,11 +1,11 @@
 //! Changes the states of transactional ids: for requests at any gateway, and unasked at the id's coordinator.
 
-use std::cell::RefCell;
-use std::collections::{BTreeSet, HashSet};
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_planted::planted_bug;
+use flexlog_client::SeqNum;
 use futures::{StreamExt as _, stream};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -13,13 +13,13 @@ use tokio::time::{sleep, timeout};
 use super::finish::{self, Queues};
 use super::state::{Outcome, Phase, Producer, Serial, Transaction, check_timeout, unknown_producer};
 use super::table::{Stored, bytes_of};
-use crate::Right;
 use crate::error::{Code, Error, Result};
 use crate::gateway::Gateway;
 use crate::group::state::{Change, Entry, State};
 use crate::group::store::{Key, Store, unix_millis, unix_secs};
 use crate::producer::random_id;
 use crate::session::Session;
+use crate::{Right, metrics};
 
 const MAX_ID_BYTES: usize = 1000;
 const TICK: Duration = Duration::from_millis(100);
@@ -30,12 +30,16 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_SECS: i64 = 7 * 24 * 3600;
 /// The most ids that are changed unasked at once, and that are deleted to make space.
 const CHANGES_AT_ONCE: usize = 16;
+/// A new producer's id has 53 bits, so that it is exact as a number in JSON.
+const ID_MASK: u64 = (1 << 53) - 1;
 
 /// What a gateway is doing about transactions.
 #[derive(Default)]
 pub(crate) struct Transactions {
     /// Those that a task is finishing.
     finishing: RefCell<HashSet<Serial>>,
+    /// By their owner, the ids that are chosen for eviction.
+    evictable: RefCell<HashMap<String, Vec<(String, SeqNum)>>>,
     pub(super) releases: Queues,
     pub(super) removals: Queues,
 }
@@ -135,6 +139,7 @@ impl Transactions {
     /// Deletes the expired ids, and copies old ones forward.
     async fn maintain(gateway: &Gateway) {
         let (store, now, is_coordinated) = (&gateway.groups.store, unix_secs(), gateway.coordinated());
+        metrics::set_transactional_ids_percent(store.state().transactions.percent_used());
         let has_expired =
             |it: &Stored| now.saturating_sub(it.used_at) > KEEP_SECS && !it.transaction.phase.is_unfinished();
         let needs_copy = |stored: &Stored| store.needs_copy(stored.base_bytes);
@@ -194,7 +199,7 @@ impl Session {
     }
 
     /// Stores and returns the state that `next` derives from the stored one.
-    async fn update(&self, id: &str, next: impl Fn(Option<Transaction>) -> Result<Transaction>) -> Result<Transaction> {
+    async fn update(&self, id: &str, next: impl Fn(Option<&Stored>) -> Result<Transaction>) -> Result<Transaction> {
         let store = &self.gateway.groups.store;
         let user = self.principal().map(|principal| principal.name().to_owned()).unwrap_or_default();
         // A conditional append confirms the state that it is based on. Any other outcome needs a read of the tail.
@@ -211,7 +216,7 @@ impl Session {
                 Decided::Stored(transaction) => return Ok(transaction),
                 Decided::Kept(outcome) if is_confirmed => return outcome,
                 Decided::Kept(_) => is_confirmed = store.catch_up().await.map(|()| true)?,
-                Decided::LacksSpace { owner } => make_space(store, id, &owner).await?,
+                Decided::LacksSpace { owner } => make_space(&self.gateway, id, &owner).await?,
             }
         }
     }
@@ -221,12 +226,12 @@ impl Session {
         state: &State,
         id: &str,
         user: &str,
-        next: impl Fn(Option<Transaction>) -> Result<Transaction>,
+        next: impl Fn(Option<&Stored>) -> Result<Transaction>,
     ) -> (Decided, Vec<Entry>) {
         let stored = state.transactions.get(id);
         let owner = stored.map(|it| &*it.owner).filter(|owner| !owner.is_empty()).unwrap_or(user);
         let before = stored.map(|stored| &stored.transaction);
-        let after = match self.authorize_id(Right::Append, id, owner).and_then(|()| next(before.cloned())) {
+        let after = match self.authorize_id(Right::Append, id, owner).and_then(|()| next(stored)) {
             Ok(after) if Some(&after) != before => after,
             outcome => return (Decided::Kept(outcome), Vec::new()),
         };
@@ -241,7 +246,7 @@ impl Session {
     async fn update_finished(
         &self,
         id: &str,
-        next: impl Fn(Option<Transaction>) -> Result<Transaction>,
+        next: impl Fn(Option<&Stored>) -> Result<Transaction>,
     ) -> Result<Transaction> {
         self.admit_id(id)?;
         loop {
@@ -255,44 +260,55 @@ impl Session {
 
     pub async fn init_producer(&self, id: &str, given: Option<Producer>, timeout_ms: i32) -> Result<Producer> {
         check_timeout(timeout_ms)?;
-        let new_id = random_id() as i64;
-        let init = |stored: Option<Transaction>| match stored {
-            Some(transaction) => transaction.init(given, timeout_ms, new_id),
-            None => Ok(Transaction::new(new_id, given, timeout_ms)),
+        let new_id = (random_id() & ID_MASK) as i64;
+        // The abort that this request begins changes the epoch too, and is no reason to refuse its second step.
+        let aborted = Cell::new(None);
+        let init = |stored: Option<&Stored>| {
+            let Some(Stored { transaction, learned, .. }) = stored else {
+                return Ok(Transaction::new(new_id, given, timeout_ms));
+            };
+            // Only its age tells a late request without an epoch from that of a successor.
+            if given.is_none() && aborted.get() != Some(transaction.producer) {
+                self.check_follows_stored(learned.producer)?;
+            }
+            let next = transaction.clone().init(given, timeout_ms, new_id)?;
+            aborted.set(next.outcome_to_apply().map(|_| next.producer).or(aborted.get()));
+            Ok(next)
         };
         Ok(self.update_finished(id, init).await?.producer)
     }
 
     pub async fn extend_transaction(&self, id: &str, producer: Producer, add: impl Fn(&mut Transaction)) -> Result<()> {
-        let extend =
-            |stored: Option<Transaction>| stored.ok_or_else(unknown_producer)?.extend(producer, unix_millis(), &add);
-        let transaction = self.update_finished(id, extend).await?;
-        self.note_transaction(transaction.serial());
-        Ok(())
+        let extend = |stored: Option<&Stored>| {
+            let Stored { transaction, learned, .. } = stored.ok_or_else(unknown_producer)?;
+            let extended = transaction.clone().extend(producer, unix_millis(), &add)?;
+            // A late request would begin a transaction that nobody ends, and whose timeout fences the producer.
+            if extended != *transaction {
+                self.check_follows_stored(learned.transaction)?;
+            }
+            Ok(extended)
+        };
+        self.update_finished(id, extend).await.map(drop)
     }
 
     pub async fn end_transaction(&self, id: &str, producer: Producer, outcome: Outcome) -> Result<()> {
         self.admit_id(id)?;
-        let unseen = RefCell::new(None);
         let is_refused = self.refused_producer.take() == Some(producer);
-        let end = |stored: Option<Transaction>| {
-            let transaction = stored.ok_or_else(unknown_producer)?;
+        let end = |stored: Option<&Stored>| {
+            let Stored { transaction, learned, .. } = stored.ok_or_else(unknown_producer)?;
             // librdkafka aborts a transaction whose first partition was refused, although that has not begun here.
             let has_not_begun = is_refused && transaction.producer == producer && transaction.phase != Phase::Open;
             if has_not_begun && outcome == Outcome::Abort {
-                return Ok(transaction);
+                return Ok(transaction.clone());
             }
+            let ended = transaction.clone().end(producer, outcome)?;
             // T5: the request may have been sent during an earlier transaction, on a connection that its client has left.
-            let is_unseen = transaction.phase == Phase::Open && !self.has_seen(transaction.serial());
-            planted_bug!(EndsAnyTransaction => let is_unseen = false);
-            let ended = transaction.end(producer, outcome)?;
-            unseen.replace(is_unseen.then_some(ended.serial()));
-            if is_unseen { Err(Code::COORDINATOR_LOAD_IN_PROGRESS.into()) } else { Ok(ended) }
+            if transaction.phase == Phase::Open {
+                self.fence.check_transacted_since(learned.transaction)?;
+            }
+            Ok(ended)
         };
         let ended = self.update(id, end).await;
-        if let Some(serial) = unseen.into_inner() {
-            self.note_transaction(serial);
-        }
         // The outcome is stored, so the producer may learn it even if a partition is unreachable.
         let _ = Transactions::finish(&self.gateway, id, ended?.serial()).await;
         Ok(())
@@ -310,15 +326,26 @@ enum Decided {
 }
 
 /// Deletes some of the owner's finished ids other than `needed`.
-async fn make_space(store: &Store, needed: &str, owner: &str) -> Result<()> {
-    let mut oldest = BTreeSet::from_iter(store.state().transactions.oldest_finished(owner, CHANGES_AT_ONCE));
-    oldest.remove(needed);
-    if oldest.is_empty() {
+async fn make_space(gateway: &Gateway, needed: &str, owner: &str) -> Result<()> {
+    let store = &gateway.groups.store;
+    let evicted = {
+        let mut evictable = gateway.transactions.evictable.borrow_mut();
+        let chosen = evictable.entry(owner.to_owned()).or_default();
+        chosen.retain(|(id, _)| id != needed);
+        if chosen.is_empty() {
+            *chosen = store.state().transactions.evictable(owner);
+            chosen.retain(|(id, _)| id != needed);
+        }
+        chosen.split_off(chosen.len().saturating_sub(CHANGES_AT_ONCE))
+    };
+    if evicted.is_empty() {
         let why = "the transactional ids, or this principal's, are at their size limit: end some transactions";
         // A running producer can abort after this code.
         let is_running = store.state().transactions.get(needed).is_some();
         return Err(if is_running { Code::INVALID_REQUEST.because(why) } else { refusal(why) });
     }
-    tracing::warn!(owner, "the transactional ids are at their size limit, so the oldest finished ones are deleted");
-    futures::future::try_join_all(oldest.iter().map(|id| delete(store, id, |_| true))).await.map(drop)
+    tracing::warn!(owner, "the transactional ids are at their size limit, so the least needed ones are deleted");
+    // An id that was used since it was chosen stays.
+    let deletions = evicted.iter().map(|(id, last)| delete(store, id, move |stored| stored.last == *last));
+    futures::future::try_join_all(deletions).await.map(drop)
 }

@@ -24,6 +24,8 @@ pub struct TransactionInfo {
     pub owner: String,
     /// Its producer's id.
     pub producer: i64,
+    /// The same as a text. An id from an earlier release has more bits than JavaScript's numbers.
+    pub producer_id: String,
     /// Its producer's epoch.
     pub epoch: i16,
     /// The producer's `transaction.timeout.ms`.
@@ -43,6 +45,7 @@ fn info(id: &str, owner: &str, transaction: &Transaction) -> TransactionInfo {
         state: transaction.phase.name(),
         owner: owner.to_owned(),
         producer: transaction.producer.id,
+        producer_id: transaction.producer.id.to_string(),
         epoch: transaction.producer.epoch,
         timeout_ms: transaction.timeout_ms,
         open_ms: transaction.phase.is_unfinished().then_some(age),

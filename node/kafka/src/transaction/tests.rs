@@ -1,4 +1,4 @@
-//! Runs seeded schedules of transactions through three gateways of one `flexlog up`, and checks what clients see.
+//! Runs seeded schedules of transactions through four gateways of one `flexlog up`, and checks what clients see.
 //!
 //! The seed gives a `schedule`, whose steps the `driver` takes one at a time. `gateways` freeze at chosen requests to
 //! the log, so a race is a sequence of steps. The `ledger` is the checker. Only the gateways' timers are not seeded,
@@ -8,6 +8,7 @@ mod driver;
 mod gateways;
 #[path = "../../../tests/common/kafka.rs"]
 mod kafka;
+mod late;
 mod ledger;
 mod schedule;
 
@@ -17,19 +18,18 @@ use rand::rngs::StdRng;
 
 use self::driver::Driver;
 use self::gateways::Planted;
+use self::late::Late;
 use self::ledger::{Anomaly, Checked};
 use self::schedule::{Episode, interleave};
 use crate::planted::Bug;
 
 const PARTITIONS: usize = 3;
 const PRODUCERS: usize = 2;
-/// The episodes of a seed besides those that are aimed at a bug.
-const RANDOM_EPISODES: usize = 12;
 /// One seed finds a bug, unless a trim or a crash hides it, or another gateway's timer takes the stalled step first.
 const SEEDS_FOR_A_BUG: usize = 10;
 
 /// Each bug, with the anomaly by which it must show.
-const BUGS: [(Planted, Anomaly); 8] = [
+const BUGS: [(Planted, Anomaly); 10] = [
     (Planted::Switch(Bug::ChecksOnlyAtArrival), Anomaly::StableSticks),
     (Planted::Switch(Bug::NoMarkerWithoutRecords), Anomaly::StableSticks),
     (Planted::Switch(Bug::ReleasesBeforeRemoval), Anomaly::AbortedRead),
@@ -37,6 +37,8 @@ const BUGS: [(Planted, Anomaly); 8] = [
     (Planted::Switch(Bug::EndsAnyTransaction), Anomaly::OpenRead),
     (Planted::Switch(Bug::MarkerLacksSequence), Anomaly::Doubled),
     (Planted::Switch(Bug::TimeoutKeepsEpoch), Anomaly::Torn),
+    (Planted::Switch(Bug::IgnoresFreezes), Anomaly::LateEffect),
+    (Planted::Switch(Bug::OverwritesNewer), Anomaly::LateEffect),
     (Planted::HidesHoles, Anomaly::AbortedRead),
 ];
 
@@ -59,7 +61,7 @@ fn transactions_are_atomic_under_stalls_crashes_and_late_requests() {
     for seed in (first_seed()..).take(rounds(20)) {
         let episodes = |rng: &mut StdRng| {
             let mut episodes = Vec::from(BUGS.map(|(planted, _)| Episode::aimed_at(planted, rng)));
-            episodes.extend((0..RANDOM_EPISODES).map(|_| Episode::random(rng)));
+            episodes.extend(Late::all(rng).into_iter().map(|late| Episode::with_late(late, rng)));
             episodes
         };
         if let Err(violation) = run(seed, None, episodes) {

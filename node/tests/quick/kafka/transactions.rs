@@ -177,6 +177,22 @@ fn offsets_are_unstable_until_the_end_and_a_later_commit_wins() {
 }
 
 #[test]
+fn the_offset_that_was_sent_last_wins_in_either_order_of_commits() {
+    let up = Up::start();
+    let mut producers = ["z", "a"].map(|id| Producer::init(up.with_topic(), id, HOUR_MS).unwrap());
+    for (first, order, commits_last, expected) in
+        [(10, [1, 0], true, 11), (20, [0, 1], true, 21), (30, [1, 0], false, 30)]
+    {
+        producers[0].send_offset(first);
+        producers[1].send_offset(first + 1);
+        for index in order {
+            producers[index].end(index == 0 || commits_last).unwrap();
+        }
+        assert_eq!(up.connect().committed("g", "t"), Ok(expected));
+    }
+}
+
+#[test]
 fn a_timeout_a_successor_and_an_operator_each_abort_and_fence() {
     let up = Up::start();
     let mut slow = Producer::init(up.with_topic(), "slow", 1).unwrap();
@@ -192,6 +208,8 @@ fn a_timeout_a_successor_and_an_operator_each_abort_and_fence() {
     second.send_offset(1);
     let listed = json_lines(&up.server.run(&["transaction", "list", "--json"]));
     assert_eq!((listed.len(), &listed[0]["colors"][0], &listed[0]["groups"][0]), (1, &"t".into(), &"g".into()));
+    assert!(second.own.1 < 1 << 53 && listed[0]["producer"] == second.own.1, "JavaScript would round it");
+    assert_eq!(listed[0]["producer_id"], second.own.1.to_string());
     assert!(up.server.run(&["transaction", "describe", "id"]).contains("Ongoing"));
     up.server.run(&["transaction", "abort", "id"]);
     assert_eq!((consume(&up, false), second.end(true)), (vec![], Err(PRODUCER_FENCED)));
@@ -231,6 +249,11 @@ fn a_restore_continues_a_transaction_with_its_state_and_aborts_it_without() {
     let up = Up::start();
     let mut producer = Producer::new(&up);
     producer.send(["open"]);
+    // One round must abort them all: the test's patience would not last for a round each.
+    for number in 0..40 {
+        let mut other = Producer::init(up.connect(), format!("other-{number}").leak(), HOUR_MS).unwrap();
+        other.send(["other"]);
+    }
     up.connect().produce("t", batch(NO_PRODUCER, ["behind"])).unwrap();
     let backups = up.folder.path().join("backups").display().to_string();
     up.server.run(&["backup", &backups]);
@@ -245,6 +268,9 @@ fn a_restore_continues_a_transaction_with_its_state_and_aborts_it_without() {
     producer.kafka = whole.connect();
     producer.send(["more"]);
     producer.end(true).unwrap();
+    for number in 0..40 {
+        Producer::init(whole.connect(), format!("other-{number}").leak(), HOUR_MS).unwrap();
+    }
     assert_eq!(consume(&whole, true), ["open", "behind", "more"]);
 }
 

@@ -285,7 +285,7 @@ impl Tour {
             },
         );
         self.each(|_| end_request(producer, true), |_, it| it.error_code == 0);
-        assert_eq!(self.kafka.committed("of x", "x"), Ok(3));
+        assert_eq!(self.kafka.committed("of x", "x"), Ok(4));
         let (invalid_epoch, fenced) = (47, 90);
         self.each(
             |_| end_request(("id", first.0, 5), true),

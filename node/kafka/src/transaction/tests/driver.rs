@@ -10,17 +10,18 @@ use kafka_protocol::protocol::Request;
 use kafka_protocol::records::RecordBatchDecoder;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use super::gateways::{Gateway, Planted};
 use super::kafka::{self, Kafka, s};
+use super::late::Late;
 use super::ledger::{Anomaly, Checked, Fate, Ledger};
 use super::schedule::{Ending, Stall, Step};
 use super::{PARTITIONS, PRODUCERS};
 use crate::error::Code;
 
-/// Each producer can freeze one.
-const GATEWAYS: usize = PRODUCERS + 1;
+/// Each producer can freeze one, and so can a late request.
+const GATEWAYS: usize = PRODUCERS + 2;
 const TOPIC: &str = "topic";
 /// Each producer commits the offset of the partition with its own index.
 const GROUP: &str = "group";
@@ -239,6 +240,7 @@ impl Driver {
             }
             Step::ReadFromStart => self.read_from_start(),
             Step::Trim => self.trim(),
+            Step::Late(late) => self.send_late(late),
             Step::Crash => {
                 let broker = self.any_broker();
                 self.restart(broker);
@@ -293,10 +295,7 @@ impl Driver {
         let mut connection = broker.abandon_connection();
         broker.gateway.freeze_at(stall.point, stall.skipped);
         connection.send(R::VERSION, request);
-        connection.0.set_nonblocking(true).unwrap();
-        let has_stopped = || broker.gateway.is_frozen() || connection.0.peek(&mut [0]).is_ok();
-        poll(PATIENCE, Duration::from_millis(1), has_stopped).expect("a gateway freezes or answers");
-        connection.0.set_nonblocking(false).unwrap();
+        broker.gateway.wait_until_frozen_or_answered(&connection);
         let frozen = broker.gateway.is_frozen().then_some(index);
         if frozen.is_none() {
             broker.gateway.thaw();
@@ -518,6 +517,13 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    fn send_late(&mut self, late: Late) -> Checked {
+        let mut running = self.running();
+        running.shuffle(&mut self.rng);
+        let name = format!("late-{}", self.rng.random::<u32>());
+        late.run(&name, &self.brokers[running[0]].gateway, &self.brokers[running[1]].gateway)
     }
 
     fn end_offset(&mut self, broker: usize, partition: usize, is_committed: bool) -> Checked<i64> {

@@ -1,10 +1,12 @@
 //! A gateway on a thread of its own, which can freeze just before it sends a chosen request to the log.
 //!
 //! A freeze blocks the thread, like a paused process. So the request is not repeated meanwhile, and arrives late.
+//! The gateway notices only the freezes that the test declares long.
 
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_client::{Client, ClientConnection, Connect, ConnectError, Dialer, Hello};
@@ -12,11 +14,13 @@ use flexlog_protocol::Record;
 use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::net::{Connection, NetError, Receiver, Sender, tcp};
 use flexlog_protocol::transaction::Note;
-use flexlog_testkit::wait::PATIENCE;
+use flexlog_service::http::freeze::Freezes;
+use flexlog_testkit::wait::{PATIENCE, poll, until};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 use super::PARTITIONS;
+use super::kafka::{self, Kafka};
 use crate::group::state::{Change, Entry};
 use crate::planted::Bug;
 use crate::{Config, Node, Principal, serve};
@@ -34,6 +38,7 @@ pub(super) enum Planted {
 /// A kind of request to the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Point {
+    Any,
     Tail,
     ReadProducer,
     ReadPrev,
@@ -50,6 +55,7 @@ pub(super) enum Point {
 impl Point {
     fn matches(self, request: &Request) -> bool {
         match request {
+            _ if self == Self::Any => true,
             Request::Tail { .. } => self == Self::Tail,
             Request::ProducerState { .. } => self == Self::ReadProducer,
             Request::ReadPrev { .. } => self == Self::ReadPrev,
@@ -206,6 +212,7 @@ impl Receiver<Answer> for Answers {
 pub(super) struct Gateway {
     pub address: String,
     control: Arc<Control>,
+    freezes: Arc<Freezes>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -216,11 +223,16 @@ impl Gateway {
         let (address, control) = (listener.local_addr().unwrap().to_string(), Arc::<Control>::default());
         let hides_holes = planted == Some(Planted::HidesHoles);
         let link = Link { address: log.to_owned(), control: Arc::clone(&control), hides_holes };
+        let freezes = Arc::new(Freezes::manual());
+        let config = Config {
+            partitions: PARTITIONS as u32,
+            freezes: Arc::clone(&freezes),
+            ..Config::new(Arc::new(link.clone()))
+        };
         let run = move || {
             if let Some(Planted::Switch(bug)) = planted {
                 flexlog_planted::plant(Some(bug));
             }
-            let config = Config { partitions: PARTITIONS as u32, ..Config::new(Arc::new(link.clone())) };
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
                 let listener = tokio::net::TcpListener::from_std(listener).unwrap();
                 tokio::select! {
@@ -229,11 +241,33 @@ impl Gateway {
                 }
             });
         };
-        Self { address, control, thread: Some(thread::Builder::new().stack_size(STACK_BYTES).spawn(run).unwrap()) }
+        let thread = Some(thread::Builder::new().stack_size(STACK_BYTES).spawn(run).unwrap());
+        Self { address, control, freezes, thread }
     }
 
     pub fn freeze_at(&self, point: Point, skipped: u32) {
         self.control.set(State::Armed { point, skipped });
+    }
+
+    pub fn freeze(&self) {
+        let mut connection = Kafka::connect(&self.address);
+        self.freeze_at(Point::Any, 0);
+        connection.send(9, &kafka::MetadataRequest::default().with_topics(None));
+        self.wait_until_frozen_or_answered(&connection);
+    }
+
+    pub fn wait_until_frozen_or_answered(&self, connection: &Kafka) {
+        connection.0.set_nonblocking(true).unwrap();
+        let has_stopped = || self.is_frozen() || connection.0.peek(&mut [0]).is_ok();
+        poll(PATIENCE, Duration::from_millis(1), has_stopped).expect("a gateway freezes or answers");
+        connection.0.set_nonblocking(false).unwrap();
+    }
+
+    /// Ends a freeze that the gateway notices, and waits until it takes changes again.
+    pub fn thaw_after_long(&self) {
+        self.freezes.declare();
+        self.thaw();
+        until("the gateway has thawed", || !self.freezes.has_delayed(self.freezes.arrival()));
     }
 
     pub fn is_frozen(&self) -> bool {

@@ -20,6 +20,8 @@ pub(super) enum Anomaly {
     StableSticks,
     /// A producer that nothing has fenced gets a final error.
     Refused,
+    /// A request takes effect after its client has repeated it elsewhere.
+    LateEffect,
 }
 
 pub(super) struct Violation {

@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use super::gateways::{Planted, Point};
+use super::late::{Delay, Kind, Late};
 use super::{PARTITIONS, PRODUCERS};
 use crate::planted::Bug;
 
@@ -60,6 +61,8 @@ pub(super) enum Step {
     ReadFromStart,
     Trim,
     Crash,
+    /// Another client's request arrives late.
+    Late(Late),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,6 +90,7 @@ pub(super) struct Episode {
     ending: Ending,
     moment: Moment,
     crashes: bool,
+    late: Option<Late>,
 }
 
 fn pick<T: Clone>(rng: &mut StdRng, options: &[T]) -> T {
@@ -123,7 +127,13 @@ impl Episode {
             _ => Stalled::Offset(Stall { point: AppendOffsets, skipped: 0, is_retried }),
         };
         let moment = pick(rng, &[Moment::BeforeBegin, Moment::BeforeRecords, Moment::BeforeEnd, Moment::AfterEnd]);
-        Self { partitions, batches: rng.random_range(0..=2), stalled, ending, moment, crashes: rng.random_ratio(1, 5) }
+        let (batches, crashes) = (rng.random_range(0..=2), rng.random_ratio(1, 5));
+        Self { partitions, batches, stalled, ending, moment, crashes, late: None }
+    }
+
+    /// A random episode, during whose first transaction another client's request arrives late.
+    pub fn with_late(late: Late, rng: &mut StdRng) -> Self {
+        Self { late: Some(late), ..Self::random(rng) }
     }
 
     /// A random episode with the race that the bug needs.
@@ -142,6 +152,8 @@ impl Episode {
             Bug::EndsAnyTransaction => (Stalled::Nothing, Ending::Commit, Moment::BeforeEnd),
             Bug::MarkerLacksSequence => (Stalled::Nothing, Ending::Abort, Moment::BeforeRecords),
             Bug::TimeoutKeepsEpoch => (Stalled::Nothing, Ending::Timeout, random.moment),
+            Bug::IgnoresFreezes => return Self::with_late(Late { kind: Kind::DeleteTopic, delay: Delay::Unread }, rng),
+            Bug::OverwritesNewer => return Self::with_late(Late { kind: Kind::Init, delay: Delay::Network }, rng),
         };
         let batches = if matches!(stalled, Stalled::Batch(_)) { 0 } else { random.batches };
         Self { batches, stalled, ending, moment, ..random }
@@ -173,6 +185,7 @@ impl Episode {
         if let Stalled::Batch(stall) = self.stalled {
             steps.push(Step::Produce(self.partitions[0], Some(stall)));
         }
+        steps.extend(self.late.map(Step::Late));
         let stall = if let Stalled::End(stall) = self.stalled { Some(stall) } else { None };
         steps.extend([Step::Audit, Step::End(self.ending, stall)]);
 

@@ -163,6 +163,11 @@ impl Cluster {
         Ok(connection.ok_or("the partition's leader is unreachable")?)
     }
 
+    /// A connection to one node's Kafka port.
+    pub fn broker(&self, node: usize) -> Option<Kafka> {
+        connect(&self.kafka[node])
+    }
+
     /// A connection to the coordinator of a group or a transactional id.
     pub fn coordinator(&self, key: &str) -> Result<Kafka, String> {
         let request = FindCoordinatorRequest::default().with_key(s(key));

@@ -4,16 +4,21 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::thread;
+use std::time::Duration;
 
 use flexlog_testkit::nodes::name;
 use flexlog_testkit::{Seeded, binary};
 
+use crate::kafka::client::{
+    DeleteTopicsRequest, LATEST, NO_PRODUCER, batch, commit_request, delete_records_request, encode, init_request,
+    produce_request, s,
+};
 use crate::serve::chaos::product::cluster::{NODES, VOLUME_MIB};
 use crate::serve::chaos::product::features::{Feature, Step};
 use crate::serve::chaos::product::readers::{Read, Reader};
 use crate::serve::chaos::product::records::{Item, TAGS};
-use crate::serve::chaos::product::writers::{Failure, Writer};
-use crate::serve::chaos::product::{Round, one_in, pause, pick};
+use crate::serve::chaos::product::writers::{Failure, TRANSACTIONAL_ID, Writer};
+use crate::serve::chaos::product::{NAMES, Round, one_in, pause, pick};
 
 /// The features that are used during a fault.
 const DISTURBED: [Feature; 14] = [
@@ -38,6 +43,8 @@ const SETTINGS: [Feature; 3] = [Feature::Compaction, Feature::SizeBound, Feature
 const FILLED_BYTES: u64 = 28 << 20;
 /// Several times the appends that fit into that space and an area.
 const MAX_FILLING_APPENDS: usize = 1000;
+/// A node notices a freeze of this length.
+const LONG_FREEZE: Duration = Duration::from_secs(2);
 
 impl Round<'_> {
     pub(super) fn crash(&self, step: &Step, random: &mut Seeded) {
@@ -51,11 +58,7 @@ impl Round<'_> {
             if let [node] = victims[..]
                 && one_in(timing, 2)
             {
-                nodes.freeze(node);
-                cluster.note(format!("froze {}", name(node)));
-                pause(timing, 4000);
-                nodes.thaw(node);
-                cluster.note(format!("thawed {}", name(node)));
+                self.freeze_with_late_requests(node, timing);
                 pause(timing, 1000);
             }
             for &node in &victims {
@@ -73,6 +76,41 @@ impl Round<'_> {
         });
         cluster.settle();
         self.set_on_all(Feature::Crash);
+    }
+
+    /// Freezes a node with Kafka's requests unread, whose clients never close their connections. Each would destroy
+    /// something that the model has.
+    fn freeze_with_late_requests(&self, node: usize, timing: &mut Seeded) {
+        let (cluster, nodes) = (&self.cluster, &self.cluster.nodes);
+        let topic = pick(timing, &NAMES);
+        let mut requests = vec![
+            encode(4, &init_request(TRANSACTIONAL_ID, 1000)),
+            encode(8, &commit_request(TRANSACTIONAL_ID, topic, 0, "")),
+            encode(9, &produce_request(topic, batch(NO_PRODUCER, ["late"]))),
+            encode(2, &delete_records_request(topic, LATEST)),
+            encode(5, &DeleteTopicsRequest::default().with_topic_names(vec![s(topic)])),
+        ];
+        // The previous release executes them, and a brief freeze is no reason to give a request up.
+        let is_long = (cluster.previous.is_none() || self.colors()[0].has(Feature::Upgrade)) && !one_in(timing, 4);
+        if !is_long {
+            requests.clear();
+        }
+        let mut connections = Vec::from_iter(requests.iter().filter_map(|_| cluster.broker(node)));
+        nodes.freeze(node);
+        cluster.note(format!("froze {} with {} late requests", name(node), connections.len()));
+        for (connection, request) in connections.iter_mut().zip(&requests) {
+            connection.write_frame(request).unwrap();
+        }
+        if is_long {
+            thread::sleep(LONG_FREEZE);
+        }
+        pause(timing, 4000);
+        nodes.thaw(node);
+        cluster.note(format!("thawed {}", name(node)));
+        for mut connection in connections {
+            // It is refused, or its connection is closed.
+            let _ = connection.read_frame();
+        }
     }
 
     pub(super) fn absence(&self, step: &Step, random: &mut Seeded) {
