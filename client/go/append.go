@@ -22,6 +22,9 @@ func newBatch(records []Record, conditions []Condition) *C.flexlog_batch {
 			value := bytesData(header.Value)
 			C.batch_header(batch, name, C.size_t(len(header.Name)), value, C.size_t(len(header.Value)))
 		}
+		if !record.Time.IsZero() {
+			C.flexlog_batch_time(batch, C.uint64_t(max(record.Time.UnixNano(), 0)))
+		}
 	}
 	for _, condition := range conditions {
 		number := C.uint64_t(condition.number)

@@ -29,8 +29,9 @@ static inline flexlog_call *read_prev(flexlog_log *log, const char *tag, size_t 
     return flexlog_read_prev(log, tag, size, upto);
 }
 
+// Go reports each trim as an error itself.
 static inline flexlog_call *subscribe(flexlog_log *log, const char *tag, size_t size, uint64_t from) {
-    return flexlog_subscribe(log, tag, size, from);
+    return flexlog_subscribe_skipping(log, tag, size, from);
 }
 
 static inline flexlog_call *trim_tag(flexlog_log *log, const char *tag, size_t size, uint64_t upto, bool forget) {

@@ -66,9 +66,18 @@ func (s Stream) selector() (*C.char, C.size_t) {
 // Name returns the color's name.
 func (l *Log) Name() string { return l.color.name }
 
-// Committed returns a log of the same color that reads only what Kafka's transactions have committed. For its reads,
-// subscriptions and tail, the color ends before the oldest open transaction, and has no aborted record or abort marker.
+// Uncommitted returns a log of the same color that also reads the records of open Kafka transactions. An abort may turn
+// them into holes. For any other log's reads, subscriptions and tail, the color ends before the oldest open transaction.
+func (l *Log) Uncommitted() *Log {
+	return l.derive(func(log *C.flexlog_log) *C.flexlog_log { return C.flexlog_log_uncommitted(log) })
+}
+
+// Committed returns a log of the same color that reads only committed records, as logs do by default.
 func (l *Log) Committed() *Log {
+	return l.derive(func(log *C.flexlog_log) *C.flexlog_log { return C.flexlog_log_committed(log) })
+}
+
+func (l *Log) derive(newHandle func(*C.flexlog_log) *C.flexlog_log) *Log {
 	// The finalizer must not free the handle before it is copied.
 	defer runtime.KeepAlive(l.color)
 	client := l.color.client
@@ -76,7 +85,7 @@ func (l *Log) Committed() *Log {
 		// The client is closed, so every request fails.
 		return l
 	}
-	handle := C.flexlog_log_committed(l.color.handle)
+	handle := newHandle(l.color.handle)
 	client.mutex.RUnlock()
 	return &Log{Stream{color: client.adopt(l.color.name, handle)}}
 }

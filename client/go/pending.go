@@ -44,7 +44,7 @@ func (c *color) submit(ctx context.Context, records []Record, conditions []Condi
 	}
 	// The color's finalizer waits for this lock too.
 	defer c.client.mutex.RUnlock()
-	if len(records) == 1 && len(records[0].Tags)+len(records[0].Headers)+len(conditions) == 0 {
+	if len(records) == 1 && len(records[0].Tags)+len(records[0].Headers)+len(conditions) == 0 && records[0].Time.IsZero() {
 		data := records[0].Data
 		return C.submit_data(c.handle, bytesData(data), C.size_t(len(data))), nil
 	}

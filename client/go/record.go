@@ -40,7 +40,7 @@ type Record struct {
 	Tags []string
 	// Number is set by reads, and ignored by appends.
 	Number SeqNum
-	// Time is when the record was appended, by its writer's clock. It is set by reads, and ignored by appends.
+	// Time is the record's time, from 1970 to 2262. An append keeps it, and gives a record without one its own.
 	Time time.Time
 	// Headers keep their order, and count towards the record's size.
 	Headers []Header

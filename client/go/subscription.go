@@ -33,8 +33,9 @@ func (s Stream) Subscribe(from SeqNum) (*Subscription, error) {
 	return subscription, nil
 }
 
-// Next waits for the next record. The subscription continues after [ErrTrimmed], which reports records that were
-// trimmed before their delivery, and after the end of the context. Any other error ends it.
+// Next waits for the next record. [ErrTrimmed] reports records that were trimmed before their delivery: the position
+// stays before them, and only another call skips them. The subscription also continues after the end of the context.
+// Any other error ends it.
 func (s *Subscription) Next(ctx context.Context) (Record, error) {
 	for {
 		// Otherwise a busy stream would outlast its context.
@@ -46,11 +47,14 @@ func (s *Subscription) Next(ctx context.Context) (Record, error) {
 		if err != nil {
 			return Record{}, err
 		}
-		if event.status != C.FLEXLOG_PROGRESS {
-			s.advance(event.record.Number + 1)
-			return s.color.recordOf(event, nil)
+		if event.status == C.FLEXLOG_PROGRESS {
+			s.advance(event.record.Number)
+			continue
 		}
-		s.advance(event.record.Number)
+		if event.status == C.FLEXLOG_OK {
+			s.advance(event.record.Number + 1)
+		}
+		return s.color.recordOf(event, nil)
 	}
 }
 

@@ -3,6 +3,8 @@
 //! A record that was read may be aborted afterwards, and a member that lags may still have it. So a record of a
 //! transaction is handed out only once a member has said that it is below every hold and is no hole. Any member's
 //! committed state will do for that, since an abort removes its records before it releases its hold.
+//!
+//! The member that sends a record says so with it if it can. Only an open transaction costs another request.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -24,27 +26,39 @@ const WAIT_MICROS: u64 = 1_000_000;
 /// Which records of transactions a [`Log`] reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Isolation {
-    Uncommitted,
     Committed,
     CommittedWithMarkers,
+    Uncommitted,
+    /// Uncommitted, with markers.
+    Verbatim,
 }
 
 impl Isolation {
+    fn needs_commit(self) -> bool {
+        matches!(self, Self::Committed | Self::CommittedWithMarkers)
+    }
+
     fn hides(self, note: Option<Note>) -> bool {
-        self == Self::Committed && note.is_some_and(Note::is_marker)
+        matches!(self, Self::Committed | Self::Uncommitted) && note.is_some_and(Note::is_marker)
     }
 }
 
+/// What a member has answered, and whether it knew that no transaction is open up to there.
+pub(crate) struct Marked<T> {
+    pub(crate) value: T,
+    pub(crate) is_committed: bool,
+}
+
 impl Log {
-    /// A handle whose reads see only what Kafka's transactions have committed, like Kafka's `read_committed`.
+    /// A handle whose reads also see the records of open Kafka transactions, like Kafka's `read_uncommitted`. An abort
+    /// may turn them into holes afterwards.
     ///
-    /// For its reads, subscriptions, feeds and [tail](Log::tail), the color ends before the first record of the oldest
-    /// open transaction. They return no aborted record and no abort marker. Statistics and searches by time count all
-    /// records. In a color without transactions it reads the same as this handle.
+    /// For any other handle's reads, subscriptions, feeds and [tail](Log::tail), the color ends before the first record
+    /// of the oldest open transaction. A color without transactions reads the same through both.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
-    /// let mut events = log.committed().subscribe(flexlog_client::SeqNum::MIN);
+    /// let mut events = log.uncommitted().subscribe(flexlog_client::SeqNum::MIN);
     /// while let Some(event) = events.next().await {
     ///     println!("{:?}", event?);
     /// }
@@ -52,8 +66,22 @@ impl Log {
     /// # }
     /// ```
     #[must_use]
+    pub fn uncommitted(&self) -> Self {
+        self.with_isolation(Isolation::Uncommitted)
+    }
+
+    /// A handle whose reads see only what Kafka's transactions have committed, which is the default. It undoes
+    /// [`Log::uncommitted`].
+    #[must_use]
     pub fn committed(&self) -> Self {
         self.with_isolation(Isolation::Committed)
+    }
+
+    /// Like [`Log::uncommitted`], with abort markers, for the Kafka gateway.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn verbatim(&self) -> Self {
+        self.with_isolation(Isolation::Verbatim)
     }
 
     /// Like [`Log::committed`], for the cleaner, which removes abort markers.
@@ -83,33 +111,47 @@ impl Log {
         }
     }
 
-    /// What a committed reader gets at the number of a record that was read.
-    async fn confirm(&self, number: SeqNum, record: Record) -> Result<ReadOutcome, ReadError> {
-        let stable = self.stable_from(number, None).await?;
-        Ok(match stable.trim_point {
-            Some(point) if number <= point => ReadOutcome::Trimmed { point },
-            _ if number >= stable.bound() => ReadOutcome::NotYet { tail: stable.bound() },
-            _ if stable.is_hole(number) || self.isolation().hides(Note::of(&record)) => ReadOutcome::Hole,
-            _ => ReadOutcome::Record(record),
-        })
-    }
-
-    pub(crate) async fn read_committed(&self, number: SeqNum) -> Result<ReadOutcome, ReadError> {
-        match self.read_uncommitted(number).await? {
-            ReadOutcome::Record(record) => self.confirm(number, record).await,
-            ReadOutcome::NotYet { tail } => Ok(ReadOutcome::NotYet { tail: tail.min(self.tail().await?) }),
-            gone => Ok(gone),
+    /// The first number of the oldest open transaction.
+    #[doc(hidden)]
+    pub async fn open_transaction(&self) -> Result<Option<SeqNum>, ReadError> {
+        if self.ask_marked_tail().await?.is_committed {
+            return Ok(None);
         }
+        Ok(self.stable(None).await?.hold.map(|(_, number)| number))
     }
 
-    pub(crate) async fn next_committed(&self, tag: Option<&Tag>, mut from: SeqNum) -> Result<NextOutcome, ReadError> {
+    /// The end of the color for this handle.
+    pub(crate) async fn visible_tail(&self, tail: Marked<SeqNum>) -> Result<SeqNum, ReadError> {
+        if tail.is_committed || !self.isolation().needs_commit() {
+            return Ok(tail.value);
+        }
+        Ok(Box::pin(self.stable(None)).await?.bound())
+    }
+
+    /// What this handle gets at the number of a record that was read.
+    pub(crate) async fn confirm(
+        &self,
+        number: SeqNum,
+        record: Record,
+        is_committed: bool,
+    ) -> Result<ReadOutcome, ReadError> {
+        if !is_committed && self.isolation().needs_commit() {
+            let stable = Box::pin(self.stable_from(number, None)).await?;
+            match stable.trim_point {
+                Some(point) if number <= point => return Ok(ReadOutcome::Trimmed { point }),
+                _ if number >= stable.bound() => return Ok(ReadOutcome::NotYet { tail: stable.bound() }),
+                _ if stable.is_hole(number) => return Ok(ReadOutcome::Hole),
+                _ => {}
+            }
+        }
+        Ok(if self.isolation().hides(Note::of(&record)) { ReadOutcome::Hole } else { ReadOutcome::Record(record) })
+    }
+
+    pub(crate) async fn next_of(&self, tag: Option<&Tag>, mut from: SeqNum) -> Result<NextOutcome, ReadError> {
         loop {
-            let (number, record) = match self.next_uncommitted(tag, from).await? {
-                NextOutcome::Record { number, record } => (number, record),
-                NextOutcome::NotYet { tail } => return Ok(NextOutcome::NotYet { tail: tail.min(self.tail().await?) }),
-                trimmed @ NextOutcome::Trimmed { .. } => return Ok(trimmed),
-            };
-            match self.confirm(number, record).await? {
+            let Marked { value, is_committed } = self.next_stored(tag, from).await?;
+            let NextOutcome::Record { number, record } = value else { return Ok(value) };
+            match self.confirm(number, record, is_committed).await? {
                 ReadOutcome::Record(record) => return Ok(NextOutcome::Record { number, record }),
                 ReadOutcome::NotYet { tail } => return Ok(NextOutcome::NotYet { tail }),
                 ReadOutcome::Trimmed { point } => return Ok(NextOutcome::Trimmed { point }),
@@ -118,13 +160,11 @@ impl Log {
         }
     }
 
-    pub(crate) async fn prev_committed(&self, tag: Option<&Tag>, mut upto: SeqNum) -> Result<PrevOutcome, ReadError> {
+    pub(crate) async fn prev_of(&self, tag: Option<&Tag>, mut upto: SeqNum) -> Result<PrevOutcome, ReadError> {
         loop {
-            let (number, record) = match self.prev_uncommitted(tag, upto).await? {
-                PrevOutcome::Record { number, record } => (number, record),
-                none => return Ok(none),
-            };
-            let end = match self.confirm(number, record).await? {
+            let Marked { value, is_committed } = self.prev_stored(tag, upto).await?;
+            let PrevOutcome::Record { number, record } = value else { return Ok(value) };
+            let end = match self.confirm(number, record, is_committed).await? {
                 ReadOutcome::Record(record) => return Ok(PrevOutcome::Record { number, record }),
                 ReadOutcome::Trimmed { point } => return Ok(PrevOutcome::Trimmed { point }),
                 ReadOutcome::NotYet { tail } => tail,
@@ -150,13 +190,16 @@ pub(crate) enum Passage {
     Failed(CallError),
 }
 
-/// Holds a subscription's deliveries back until they are known to be committed.
+/// Holds a subscription's deliveries back until they are known to be committed, and drops markers.
 ///
-/// It asks only about appends that have a [`Note`], and about its first records, which may lie within one.
+/// It asks only about deliveries that are not marked as committed, and there only about appends that have a [`Note`],
+/// and about its first records, which may lie within one.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     waiting: Block,
     has_markers: bool,
+    /// Whether the member that sent them knew that they are committed.
+    is_committed: bool,
     /// Records below this number may belong to a transaction.
     doubted_end: SeqNum,
     /// Whether `doubted_end` also covers an append that began before the first delivery.
@@ -170,8 +213,9 @@ pub(crate) struct Gate {
 
 impl Gate {
     /// Takes the next delivery, once the previous one has passed.
-    pub fn put(&mut self, records: Block) {
+    pub fn put(&mut self, records: Block, is_committed: bool) {
         self.has_markers = false;
+        self.is_committed = is_committed;
         for (number, record) in records.iter() {
             match Note::of_stored(record).map(|note| note.kind) {
                 Some(Kind::Append { after, .. }) => {
@@ -192,10 +236,9 @@ impl Gate {
     pub fn poll(&mut self, log: &Log, context: &mut Context<'_>) -> Poll<Passage> {
         loop {
             let first = self.waiting.first().unwrap_or(SeqNum::MAX);
-            let bound = match self.knows_start && first >= self.doubted_end {
-                true => SeqNum::MAX,
-                false => self.stable.listed_bound(),
-            };
+            let is_certain = self.is_committed || (self.knows_start && first >= self.doubted_end);
+            let bound =
+                if is_certain || !log.isolation().needs_commit() { SeqNum::MAX } else { self.stable.listed_bound() };
             if first < bound || self.is_empty() {
                 return Poll::Ready(self.pass(bound, log.isolation()));
             }

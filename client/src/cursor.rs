@@ -112,7 +112,7 @@ impl SaveError {
 ///     match event? {
 ///         Event::Record { number, record } => println!("{number}: {} bytes", record.payload().len()),
 ///         Event::Progress { upto } => cursor.save(upto).await?,
-///         Event::Trimmed { .. } => {}
+///         Event::Trimmed { .. } => {} // only at the start of a new cursor
 ///     }
 /// }
 /// # Ok(())
@@ -175,11 +175,12 @@ impl Cursor {
     }
 
     /// Subscribes from the position, or from the beginning if there is none. The subscription fails if the position is
-    /// above the color's tail.
+    /// above the color's tail, or if records are trimmed before it has delivered them. [`Subscription::skip_trimmed`]
+    /// accepts that loss instead.
     #[must_use]
     pub fn subscribe(&self) -> Subscription {
         let from = self.position.unwrap_or(SeqNum::MIN);
-        self.log.follow_unchecked(None, from, &[]).checking(Start::Saved(from))
+        self.log.follow_unchecked(None, from, &[]).checking(Start::Saved(from)).fail_on_trim()
     }
 
     /// Reloads the cursor, taking it over from the consumer that saved it last. Returns the position.

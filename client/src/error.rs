@@ -370,6 +370,19 @@ pub enum SubscribeError {
         /// The cause of the failure.
         why: Failure,
     },
+    /// Records were trimmed before they were delivered; see [`fail_on_trim`](crate::Subscription::fail_on_trim).
+    #[error(
+        "color '{color}' was trimmed up to {point} before it was read from {next}: to accept the loss, continue from {}",
+        point.above()
+    )]
+    Trimmed {
+        /// The color's name.
+        color: String,
+        /// The first number that was not delivered.
+        next: SeqNum,
+        /// The trim point of the color or the tag, inclusive.
+        point: SeqNum,
+    },
     /// The client was closed, or its runtime has shut down.
     #[error("{}", stopped(address))]
     Stopped {

@@ -69,7 +69,7 @@ pub struct Feed {
 pub struct Records {
     /// In order, all above `trimmed`.
     pub records: Vec<(SeqNum, Record)>,
-    /// The color's trim point, if requested records may have been trimmed.
+    /// The trim point of the color or the tag, if requested records may have been trimmed.
     pub trimmed: Option<SeqNum>,
     /// The number at which to resume.
     pub next: SeqNum,

@@ -56,7 +56,7 @@ impl Log {
     pub(crate) fn new(handle: Arc<Handle>, color: Color, name: String, shards: Vec<ShardId>) -> Self {
         let first = Arc::new(ColorLocation { color, shards });
         let inner = Inner { handle, name, first, turn: 0.into() };
-        Self { inner: Arc::new(inner), isolation: Isolation::Uncommitted }
+        Self { inner: Arc::new(inner), isolation: Isolation::Committed }
     }
 
     pub(crate) fn with_isolation(&self, isolation: Isolation) -> Self {
@@ -275,7 +275,7 @@ impl Log {
     pub(crate) async fn require_one_shard(&self, what: &str) -> Result<(), AppendError> {
         if self.location().shards.len() > 1 {
             // The request reveals whether the color has since moved to a single shard.
-            let _ = self.tail().await;
+            let _ = self.ask_tail().await;
         }
         if self.location().shards.len() > 1 {
             return Err(self.unsupported(format!("{what} in a color on several shards: create it with width 1")));

@@ -5,14 +5,13 @@
 //! [`crate::core::record_search`] merges the answers. All calls of an operation share its deadline.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
 use flexlog_protocol::limits::MAX_AUX_NUMBER;
 use flexlog_protocol::{Color, Record, SeqNum, Tag, Time};
 
-use crate::committed::Isolation;
+use crate::committed::Marked;
 use crate::core::To;
 use crate::core::moves::ColorLocation;
 use crate::core::record_search::{self, Nearest};
@@ -50,7 +49,7 @@ pub enum NextOutcome {
         /// The record.
         record: Record,
     },
-    /// The number is trimmed: continue after `point`.
+    /// The number is trimmed, in the color or under the reader's tag: continue after `point`.
     Trimmed {
         /// The trim point, inclusive.
         point: SeqNum,
@@ -87,32 +86,40 @@ impl Log {
     /// # Errors
     /// [`ReadError`].
     pub async fn read(&self, number: SeqNum) -> Result<ReadOutcome, ReadError> {
-        match self.isolation() {
-            Isolation::Uncommitted => self.read_uncommitted(number).await,
-            _ => Box::pin(self.read_committed(number)).await,
-        }
+        Ok(self.read_or_held(number).await?.0)
     }
 
-    pub(crate) async fn read_uncommitted(&self, number: SeqNum) -> Result<ReadOutcome, ReadError> {
-        self.following(|location| self.read_number(location, number))
-            .await
-            .map_err(|error| self.read_error(error, number))
+    /// Like [`Log::read`], and whether the record exists but waits for an open transaction.
+    #[doc(hidden)]
+    pub async fn read_or_held(&self, number: SeqNum) -> Result<(ReadOutcome, bool), ReadError> {
+        let stored = self.following(|location| self.read_number(location, number)).await;
+        let Marked { value, is_committed } = stored.map_err(|error| self.read_error(error, number))?;
+        let ReadOutcome::Record(record) = value else { return Ok((value, false)) };
+        let outcome = self.confirm(number, record, is_committed).await?;
+        let is_held = matches!(outcome, ReadOutcome::NotYet { .. });
+        Ok((outcome, is_held))
     }
 
-    async fn read_number(&self, location: Arc<ColorLocation>, number: SeqNum) -> Result<ReadOutcome, CallError> {
+    async fn read_number(
+        &self,
+        location: Arc<ColorLocation>,
+        number: SeqNum,
+    ) -> Result<Marked<ReadOutcome>, CallError> {
         let (color, deadline) = (location.color, self.handle().deadline());
         let ask = |shard| {
             let wait_micros = self.wait_micros(deadline);
             self.handle().call(deadline, To::Shard(shard), move |id| Request::Read { id, color, number, wait_micros })
         };
         let first = location.nth_shard(number.counter().into());
-        let said = read_outcome(ask(first).await?)?;
+        let answer = ask(first).await?;
+        let is_committed = color.is_wide() || matches!(answer, Answer::Record { is_committed: true, .. });
+        let said = read_outcome(answer)?;
         if location.shards.len() < 2 || !others_may_know(said.as_ref(), number) {
-            return said.ok_or(CallError::Unexpected);
+            return Ok(Marked { value: said.ok_or(CallError::Unexpected)?, is_committed });
         }
         let others = location.shards.iter().copied().filter(|shard| *shard != first).map(ask).collect();
         let others = join(others).await.into_iter().map(|answer| answer.and_then(read_outcome));
-        put_together(std::iter::once(Ok(said)).chain(others))
+        Ok(Marked { value: put_together(std::iter::once(Ok(said)).chain(others))?, is_committed })
     }
 
     /// The first record at or after `from`.
@@ -123,14 +130,7 @@ impl Log {
         self.next_of(None, from).await
     }
 
-    pub(crate) async fn next_of(&self, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, ReadError> {
-        match self.isolation() {
-            Isolation::Uncommitted => self.next_uncommitted(tag, from).await,
-            _ => Box::pin(self.next_committed(tag, from)).await,
-        }
-    }
-
-    pub(crate) async fn next_uncommitted(&self, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, ReadError> {
+    pub(crate) async fn next_stored(&self, tag: Option<&Tag>, from: SeqNum) -> Result<Marked<NextOutcome>, ReadError> {
         let error = |error| self.read_error(error, format!("what follows {from}"));
         self.following(|location| self.next_at(location, tag, from)).await.map_err(error)
     }
@@ -140,10 +140,11 @@ impl Log {
         location: Arc<ColorLocation>,
         tag: Option<&Tag>,
         from: SeqNum,
-    ) -> Result<NextOutcome, CallError> {
+    ) -> Result<Marked<NextOutcome>, CallError> {
         let (handle, color, deadline) = (self.handle(), location.color, self.handle().deadline());
         let mut next = record_search::Next::new(location.shards.len(), from);
         let whole = handle.micros_until(deadline);
+        let mut is_committed = color.is_wide();
         loop {
             let asks = next.asks();
             // Reserve the last fifth of the time for the answer's way back.
@@ -158,6 +159,7 @@ impl Log {
             let calls = asks.iter().copied().map(ask).collect();
             let answers = join(calls).await;
             for ((nth, _), answer) in asks.into_iter().zip(answers) {
+                is_committed |= matches!(answer, Ok(Answer::Record { is_committed: true, .. }));
                 next.answered(
                     nth,
                     match answer? {
@@ -169,11 +171,12 @@ impl Log {
                 );
             }
         }
-        Ok(match next.outcome() {
+        let value = match next.outcome() {
             Nearest::Record(number, record) => NextOutcome::Record { number, record },
             Nearest::Trimmed(point) => NextOutcome::Trimmed { point },
             Nearest::None(tail) => NextOutcome::NotYet { tail },
-        })
+        };
+        Ok(Marked { value, is_committed })
     }
 
     /// The last record at or before `upto`; with [`SeqNum::MAX`] the last of all.
@@ -184,14 +187,7 @@ impl Log {
         self.prev_of(None, upto).await
     }
 
-    pub(crate) async fn prev_of(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
-        match self.isolation() {
-            Isolation::Uncommitted => self.prev_uncommitted(tag, upto).await,
-            _ => Box::pin(self.prev_committed(tag, upto)).await,
-        }
-    }
-
-    pub(crate) async fn prev_uncommitted(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
+    pub(crate) async fn prev_stored(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<Marked<PrevOutcome>, ReadError> {
         let error = |error| self.read_error(error, format!("what precedes {upto}"));
         self.following(|location| self.prev_at(location, tag, upto)).await.map_err(error)
     }
@@ -201,7 +197,7 @@ impl Log {
         location: Arc<ColorLocation>,
         tag: Option<&Tag>,
         upto: SeqNum,
-    ) -> Result<PrevOutcome, CallError> {
+    ) -> Result<Marked<PrevOutcome>, CallError> {
         let (color, deadline) = (location.color, self.handle().deadline());
         let answers = loop {
             let wait_micros = self.wait_micros(deadline);
@@ -217,7 +213,9 @@ impl Log {
             }
         };
         let mut said = Vec::new();
+        let mut is_committed = color.is_wide();
         for answer in answers {
+            is_committed |= matches!(answer, Ok(Answer::Record { is_committed: true, .. }));
             said.push(match answer? {
                 Answer::Record { number, record, .. } => Some(Nearest::Record(number, record)),
                 Answer::Trimmed { point, .. } => Some(Nearest::Trimmed(point)),
@@ -225,46 +223,36 @@ impl Log {
                 _ => return Err(CallError::Unexpected),
             });
         }
-        Ok(match record_search::previous(said) {
+        let value = match record_search::previous(said) {
             Some(Nearest::Record(number, record)) => PrevOutcome::Record { number, record },
             Some(Nearest::Trimmed(point)) => PrevOutcome::Trimmed { point },
             Some(Nearest::None(_)) | None => PrevOutcome::Nothing,
-        })
+        };
+        Ok(Marked { value, is_committed })
     }
 
-    /// The next number to be assigned. It is above every append that was acknowledged before the call.
+    /// The next number to be assigned. It is above every append that was acknowledged before the call. While a Kafka
+    /// transaction is open, it is that transaction's first number, unless the handle is [`Log::uncommitted`].
     ///
     /// # Errors
     /// [`ReadError`].
     pub async fn tail(&self) -> Result<SeqNum, ReadError> {
-        match self.isolation() {
-            Isolation::Uncommitted => self.ask_tail().await,
-            _ => Ok(Box::pin(self.stable(None)).await?.bound()),
-        }
+        self.visible_tail(self.ask_marked_tail().await?).await
     }
 
-    /// The tail after all records, committed or not. It sends the request before it is awaited.
-    pub(crate) fn ask_tail(&self) -> impl Future<Output = Result<SeqNum, ReadError>> {
+    /// The tail after all records, committed or not.
+    pub(crate) async fn ask_tail(&self) -> Result<SeqNum, ReadError> {
+        Ok(self.ask_marked_tail().await?.value)
+    }
+
+    /// Sends the request before it is awaited.
+    pub(crate) fn ask_marked_tail(&self) -> impl Future<Output = Result<Marked<SeqNum>, ReadError>> {
         let answer = self.ask(self.handle().deadline().0, |id, color| Request::Tail { id, color });
         async {
             match answer.await {
-                Ok(Answer::Tail { tail, .. }) => Ok(tail),
+                Ok(Answer::Tail { tail, is_committed, .. }) => Ok(Marked { value: tail, is_committed }),
                 other => Err(self.read_error(CallError::of(other), "the tail")),
             }
-        }
-    }
-
-    /// A lower bound of the numbers of all records that were appended after `time`, by the clocks of the cluster's
-    /// nodes. Records from some seconds before may be at or above it too.
-    ///
-    /// # Errors
-    /// [`ReadError`].
-    pub async fn since(&self, time: SystemTime) -> Result<SeqNum, ReadError> {
-        // A time before 1970 precedes all records.
-        let unix_secs = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        match self.ask(self.handle().deadline().0, |id, color| Request::Since { id, color, unix_secs }).await {
-            Ok(Answer::Since { number, .. }) => Ok(number),
-            other => Err(self.read_error(CallError::of(other), "a time")),
         }
     }
 

@@ -1,16 +1,44 @@
 //! Searches by the records' own times, which may be in any order.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use flexlog_protocol::api::{Answer, Request};
+use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::{Record, SeqNum, UnixNanos};
 
 use crate::core::To;
 use crate::core::moves::ColorLocation;
 use crate::error::{CallError, ReadError};
 use crate::log::Log;
+use crate::subscription::Event;
 
 impl Log {
+    /// The number of the first record whose [time](Record::time) is at or after `time`, or else the next number to be
+    /// assigned. Times are those of the writers, so a later record may have an earlier time.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn since(&self, time: SystemTime) -> Result<SeqNum, ReadError> {
+        // Read first, so that a record that is appended during the search is either found or follows.
+        let tail = self.ask_tail().await?;
+        match self.seek_time(Some(time.into())).await {
+            Err(ReadError::Failed { why: Failure::Unsupported(_), .. }) => Box::pin(self.scan_for(time, tail)).await,
+            found => Ok(found?.map_or(tail, |(number, _)| number)),
+        }
+    }
+
+    /// Like [`Log::since`], by reading the records below `tail`.
+    async fn scan_for(&self, time: SystemTime, tail: SeqNum) -> Result<SeqNum, ReadError> {
+        let mut feed = self.verbatim().feed(SeqNum::MIN).await?;
+        loop {
+            match feed.next().await? {
+                Event::Record { number, record } if record.time() >= Some(time) => return Ok(number),
+                Event::Record { .. } | Event::Trimmed { .. } => {}
+                Event::Progress { .. } => return Ok(tail),
+            }
+        }
+    }
+
     /// The first record whose [time](Record::time) is at or after `time`; for `None`, the first with the highest time.
     /// Records without a time never match.
     ///

@@ -30,7 +30,8 @@ pub enum Event {
         /// The record.
         record: Record,
     },
-    /// The records up to and including `point` were trimmed. Delivery continues after it.
+    /// The records up to and including `point` were trimmed, in the color or under the subscription's tag. Delivery
+    /// continues after it.
     Trimmed {
         /// The trim point.
         point: SeqNum,
@@ -110,7 +111,7 @@ impl Inbox {
     pub(crate) fn put(&self, delivery: Delivery) {
         self.update(|state| match (state.deliveries.back_mut(), delivery) {
             // Merge progress marks, which would otherwise pile up for an idle consumer.
-            (Some(Delivery::Records { upto, .. }), Delivery::Records { records, upto: later })
+            (Some(Delivery::Records { upto, .. }), Delivery::Records { records, upto: later, .. })
                 if records.is_empty() =>
             {
                 *upto = later;
@@ -131,6 +132,14 @@ impl Inbox {
         drop(state);
         waker.into_iter().for_each(Waker::wake);
     }
+}
+
+/// What a subscription does when it meets a trim point.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum OnTrim {
+    Report,
+    /// It fails, unless it is still at this number: the start of the color, as far as it knows.
+    FailUnlessAt(SeqNum),
 }
 
 /// The records of a color from a given number on. It implements [`Stream`].
@@ -166,8 +175,9 @@ pub struct Subscription {
     unchecked: Option<Start>,
     /// The request for the tail that checks it.
     tail: Option<Answered>,
-    /// Only for a [committed](Log::committed) reader.
+    /// `None` for a reader that takes all records as they are stored.
     gate: Option<Box<Gate>>,
+    on_trim: OnTrim,
     /// The remaining records of the current delivery.
     records: Block,
     /// Progress not yet reported to the consumer.
@@ -205,8 +215,7 @@ impl Log {
         Ok(self.follow_unchecked(None, self.tail().await?, &[]))
     }
 
-    /// All records that were appended after `time`, and what follows; perhaps some from a few seconds before. See
-    /// [`Log::since`].
+    /// The first record whose time is at or after `time`, and all that follow it. See [`Log::since`].
     ///
     /// # Errors
     /// As [`Log::since`].
@@ -230,7 +239,8 @@ impl Log {
             locating: None,
             unchecked: None,
             tail: None,
-            gate: (self.isolation() != Isolation::Uncommitted).then(Box::default),
+            gate: (self.isolation() != Isolation::Verbatim).then(Box::default),
+            on_trim: OnTrim::Report,
             records: Block::default(),
             upto: None,
             taken: 0,
@@ -246,6 +256,38 @@ impl Subscription {
     /// Waits for the next event. An error ends the stream. Cancel-safe.
     pub async fn next(&mut self) -> Option<Result<Event, SubscribeError>> {
         std::future::poll_fn(|context| self.poll_event(context)).await
+    }
+
+    /// Makes the subscription end with [`SubscribeError::Trimmed`] if records are trimmed before it has delivered
+    /// them. One that starts at [`SeqNum::MIN`] first gets [`Event::Trimmed`] for the records that are gone already.
+    #[must_use]
+    pub fn fail_on_trim(mut self) -> Self {
+        self.on_trim = OnTrim::FailUnlessAt(SeqNum::MIN);
+        self
+    }
+
+    /// Makes the subscription report each trim with [`Event::Trimmed`], and continue after it. That is the default,
+    /// except for a [cursor](crate::Cursor::subscribe).
+    #[must_use]
+    pub fn skip_trimmed(mut self) -> Self {
+        self.on_trim = OnTrim::Report;
+        self
+    }
+
+    /// Continues after a trim point, if the subscription may.
+    fn pass_trim(&mut self, point: SeqNum) -> Result<(), SubscribeError> {
+        let next = self.wanted.from;
+        if let OnTrim::FailUnlessAt(start) = &mut self.on_trim {
+            if *start != next {
+                return Err(SubscribeError::Trimmed { color: self.log.name().to_owned(), next, point });
+            }
+            *start = point.above();
+        }
+        self.reset_gate();
+        // Report progress, because no record may follow.
+        self.upto = Some(point.above());
+        self.wanted.from = point.above();
+        Ok(())
     }
 
     /// Makes the subscription fail if `start` does not belong to the color. The check delays no record.
@@ -390,9 +432,9 @@ impl Subscription {
             }
             let mut state = self.inbox.state.lock();
             let event = match state.deliveries.pop_front() {
-                Some(Delivery::Records { records, upto }) => {
+                Some(Delivery::Records { records, upto, is_committed }) => {
                     match &mut self.gate {
-                        Some(gate) => gate.put(records),
+                        Some(gate) => gate.put(records, is_committed),
                         None => self.records = records,
                     }
                     self.upto = Some(upto);
@@ -401,11 +443,7 @@ impl Subscription {
                 }
                 Some(Delivery::Trimmed(point)) => {
                     drop(state);
-                    self.reset_gate();
-                    // Report progress, because no record may follow.
-                    self.upto = Some(point.above());
-                    self.wanted.from = point.above();
-                    Ok(E::trimmed(point))
+                    self.pass_trim(point).map(|()| E::trimmed(point))
                 }
                 Some(Delivery::Failed(why @ Failure::NoSuchColor(_))) => {
                     // The core fills the inbox under its own lock.

@@ -84,8 +84,12 @@ impl Tagged {
         let after = |last| Condition::Tag { tag: self.tag.clone(), last };
         let outcome = self.log.append_if(record.clone(), after(last)).await;
         let has_no_slot = last.is_some() && matches!(outcome, Err(AppendError::ConditionFailed { last: None, .. }));
-        if has_no_slot && self.last().await.is_ok_and(|found| found.map(|(number, _)| number) == last) {
-            return self.log.append_if(record, after(None)).await;
+        if has_no_slot {
+            // Conditions count all records.
+            let found = self.log.uncommitted().tag(self.tag.clone()).last().await;
+            if found.is_ok_and(|found| found.map(|(number, _)| number) == last) {
+                return self.log.append_if(record, after(None)).await;
+            }
         }
         outcome
     }
@@ -122,7 +126,7 @@ impl Tagged {
 
     /// Trims the sub-stream up to and including `upto`, which must be below the color's tail. A record with other tags
     /// stays readable under those until they are trimmed too. Any other record is removed, and its number becomes a
-    /// hole.
+    /// hole. Readers of the tag that start at or below `upto` are told, as after [`Log::trim`].
     ///
     /// # Errors
     /// [`TrimError`], and always for a color on several shards.

@@ -82,7 +82,8 @@ impl Log {
     /// [`ReadError`].
     pub async fn find(&self, record: &Record, from: SeqNum) -> Result<Option<SeqNum>, ReadError> {
         let options = FeedOptions { tag: record.tags().first().cloned(), ..FeedOptions::from(from) };
-        let mut feed = self.feed(options).await?;
+        // The append may follow an open transaction.
+        let mut feed = self.uncommitted().feed(options).await?;
         loop {
             match feed.next().await? {
                 Event::Record { number, record: found } if found == *record => return Ok(Some(number)),

@@ -54,7 +54,7 @@ impl Log {
     /// [`ReadError`].
     pub async fn tags_in_use(&self) -> Result<u64, ReadError> {
         // Detects a move of the color, which a status request would not.
-        let _ = self.tail().await;
+        let _ = self.ask_tail().await;
         let tags = match self.ask(0, |id, _| Request::Status { id }).await {
             Ok(Answer::Status { status, .. }) => {
                 let shard = status.shards.iter().find(|of| of.shard == self.location().nth_shard(0));

@@ -291,7 +291,10 @@ impl SnapshotRead {
     }
 
     fn deliver(&self, records: Records, upto: SeqNum, io: &mut Io) {
-        io.answer(self.caller.0, Answer::Delivered { id: self.caller.1, records: records.into_iter().collect(), upto });
+        io.answer(
+            self.caller.0,
+            Answer::Delivered { id: self.caller.1, records: records.into_iter().collect(), upto, is_committed: false },
+        );
     }
 
     pub(crate) fn fail_as_outdated(&self, io: &mut Io) {

@@ -156,7 +156,7 @@ impl Replica {
         self.io.now = now;
         std::mem::swap(&mut self.io.out, out);
         let start = self.io.out.len();
-        self.readers.confirmation.update(now, self.is_led());
+        self.readers.is_confirmed = self.readers.is_confirmed || self.is_led();
         action(self);
         if self.state.undecided.has_new() {
             self.tick_decisions();

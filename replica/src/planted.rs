@@ -18,6 +18,8 @@ pub enum Bug {
     PullsOvertake,
     /// A donor discards the records that its learner still has to pull.
     DonorPinsNothing,
+    /// A reader of a tag is not told of that tag's trim point.
+    TagTrimNotReported,
 }
 
 #[cfg(all(debug_assertions, any(test, feature = "planted-bugs")))]

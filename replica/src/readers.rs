@@ -4,13 +4,14 @@
 
 mod backpressure;
 mod by_color;
-pub(crate) mod confirmation;
+mod holds;
 mod lookup;
 mod notes;
 mod query;
 mod sleepers;
 mod stats;
 mod subscriptions;
+mod trims;
 
 use std::ops::Range;
 
@@ -20,7 +21,6 @@ use flexlog_protocol::block::Block;
 use flexlog_protocol::{Color, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
-use self::confirmation::Confirmation;
 use crate::io::{Caller, Io};
 use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
@@ -69,7 +69,8 @@ pub(crate) struct Readers {
     pub(crate) notes: Notes,
     pub(crate) backpressure: Backpressure,
     pub(crate) tallies: Tallies,
-    pub(crate) confirmation: Confirmation,
+    /// Whether a leader has accepted this member's log since its start. See [`ReadHandler::doubts_absence`].
+    pub(crate) is_confirmed: bool,
     fetches: FxHashMap<FetchId, ClientFetch>,
 }
 
@@ -184,7 +185,7 @@ impl ReadHandler<'_> {
             ClientFetch::Search { ref query, .. }
                 if self.doubts_absence() && (records.is_empty() || !matches!(query.kind, QueryKind::Read(_))) =>
             {
-                self.fail(&read, self.io.catching_up())
+                self.fail(&read, self.unconfirmed())
             }
             ClientFetch::Record { query, number } => self.on_record(query, number, records),
             ClientFetch::Search { query: query @ Query { kind: QueryKind::Stats(_), .. }, upto } => {
@@ -212,7 +213,9 @@ impl ReadHandler<'_> {
         let state = self.state;
         match read {
             ClientFetch::Record { query, number } if state.log.will_trim(query.color, number) => self.park(query),
-            ClientFetch::Search { query, upto } if query.starts_at_or_below(state.trim_horizon(query.color)) => {
+            ClientFetch::Search { query, upto }
+                if query.starts_at_or_below(state.trim_horizon_of(query.color, query.tag.as_ref())) =>
+            {
                 self.on_searched(query, upto, Vec::new());
             }
             // The trim will wake it.
@@ -275,17 +278,24 @@ impl ReadHandler<'_> {
         self.readers.notes.take_trims(color).into_iter().for_each(|caller| self.io.fail(caller, why.clone()));
     }
 
+    /// Whether the member must conclude nothing from a record that its store lacks. Its disk may have lost the end of
+    /// its log, with the trim that freed the record, and only a leader would find that out.
     fn doubts_absence(&self) -> bool {
         planted_bug!(UnconfirmedMemberReportsLoss => return false);
-        self.readers.confirmation.is_awaited(self.io.now)
+        !self.readers.is_confirmed
+    }
+
+    fn unconfirmed(&self) -> Failure {
+        Failure::NotReady(format!(
+            "replica {} has had no leader since its start, so it cannot tell whether records were trimmed: if this \
+             lasts, follow the advice of `flexlog status`",
+            self.io.id
+        ))
     }
 
     fn not_found(&self, color: Color, number: SeqNum) -> Failure {
-        // The disk may have lost the end of the log, with the trim that freed this record.
-        let may_lack_trim = self.readers.confirmation != Confirmation::Confirmed;
-        planted_bug!(UnconfirmedMemberReportsLoss => let may_lack_trim = false);
-        if may_lack_trim {
-            return self.io.catching_up();
+        if self.doubts_absence() {
+            return self.unconfirmed();
         }
         Failure::Unreadable(format!(
             "replica {} does not find the record {color}/{number}, which is settled",

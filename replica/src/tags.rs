@@ -247,6 +247,12 @@ impl Tags {
         Some((to_tag(tag)?, last))
     }
 
+    /// Whether a tag with this prefix has a committed last number, or an uncommitted entry changes one.
+    pub(crate) fn has_prefix(&self, color: Color, prefix: &'static str) -> bool {
+        let changed = self.uncommitted.get(&color).and_then(|it| it.lasts.range(Bytes::from(prefix)..).next());
+        changed.is_some_and(|(tag, _)| tag.starts_with(prefix.as_bytes())) || self.lowest(color, prefix).is_some()
+    }
+
     /// Whether there are free slots for the tags of an append that are new to `color`.
     pub(crate) fn has_slots_for(&self, color: Color, marks: &Marks) -> bool {
         let free = self.max_slots().saturating_sub(self.occupied_slots());

@@ -421,7 +421,7 @@ fn refused(session: SessionId, seq: u64, why: AppendRefusal) -> Output {
 }
 
 fn record(number: SeqNum, payload: &str) -> Output {
-    answer(Answer::Record { id: 9, number, record: Record::new(payload.to_owned()).unwrap() })
+    answer(Answer::Record { id: 9, number, record: Record::new(payload.to_owned()).unwrap(), is_committed: true })
 }
 
 #[test]
@@ -809,7 +809,7 @@ fn subscribe(harness: &mut Harness, from: SeqNum, credit: u64) -> Vec<Output> {
 
 fn delivered(records: &[(SeqNum, &str)], upto: SeqNum) -> Output {
     let records = records.iter().map(|(n, p)| (*n, Record::new(p.to_string()).unwrap())).collect();
-    answer(Answer::Delivered { id: 9, records, upto })
+    answer(Answer::Delivered { id: 9, records, upto, is_committed: true })
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! [`Batch`]: the records and conditions of one append.
 
+use std::time::{Duration, SystemTime};
+
 use flexlog_client::{Bytes, Condition, Record, SeqNum, Tag};
 
 use crate::error::Error;
@@ -13,16 +15,20 @@ pub struct Batch {
     error: Option<Error>,
 }
 
-/// A record that may still get tags and headers.
+/// A record that may still get tags, headers and a time.
 struct Draft {
     payload: Bytes,
     tags: Vec<Tag>,
     headers: Vec<(String, Option<Bytes>)>,
+    time: Option<SystemTime>,
 }
 
 impl Draft {
     fn record(&self) -> Result<Record, Error> {
-        let record = Record::with_tags(self.payload.clone(), self.tags.clone())?;
+        let mut record = Record::with_tags(self.payload.clone(), self.tags.clone())?;
+        if let Some(time) = self.time {
+            record = record.with_time(time);
+        }
         if self.headers.is_empty() {
             return Ok(record);
         }
@@ -36,7 +42,7 @@ impl Batch {
     }
 
     pub(crate) fn add(&mut self, payload: Bytes) {
-        self.drafts.push(Draft { payload, tags: Vec::new(), headers: Vec::new() });
+        self.drafts.push(Draft { payload, tags: Vec::new(), headers: Vec::new(), time: None });
     }
 
     pub(crate) fn tag(&mut self, tag: Tag) -> Result<(), Error> {
@@ -49,6 +55,12 @@ impl Batch {
         let name = str::from_utf8(name).map_err(|_| Error::invalid("the name of a header is not UTF-8: convert it"))?;
         let no_record = || Error::invalid("the batch has no record for the header: call flexlog_batch_add first");
         self.drafts.last_mut().ok_or_else(no_record)?.headers.push((name.to_owned(), value));
+        Ok(())
+    }
+
+    pub(crate) fn time(&mut self, nanos: u64) -> Result<(), Error> {
+        let no_record = || Error::invalid("the batch has no record for the time: call flexlog_batch_add first");
+        self.drafts.last_mut().ok_or_else(no_record)?.time = Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos));
         Ok(())
     }
 

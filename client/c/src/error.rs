@@ -163,6 +163,7 @@ from_client_error! {
     }
     SubscribeError {
         Failed { why, .. } => failure_status(why),
+        Trimmed { .. } => Status::Failed,
         Stopped { .. } => Status::Closed,
     }
 }

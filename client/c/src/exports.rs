@@ -166,9 +166,15 @@ pub unsafe extern "C" fn flexlog_replace_labels(
     })
 }
 
-/// Returns another log of the same color, which reads only what Kafka's transactions have committed. For its reads,
-/// subscriptions and tail, the color ends before the oldest open transaction, and has no aborted record or abort
-/// marker. It is NULL if `log` is. Otherwise it outlives `log`: pass it to `flexlog_log_free` once.
+/// Returns another log of the same color, which also reads the records of open Kafka transactions. An abort may turn
+/// them into holes. For any other log's reads, subscriptions and tail, the color ends before the oldest open
+/// transaction. It is NULL if `log` is. Otherwise it outlives `log`: pass it to `flexlog_log_free` once.
+#[unsafe(no_mangle)]
+pub extern "C" fn flexlog_log_uncommitted(log: Option<&Log>) -> Option<Box<Log>> {
+    guarded(|| log.map(|log| Box::new(log.uncommitted()))).ok().flatten()
+}
+
+/// Like `flexlog_log_uncommitted`, but the new log reads only committed records, as logs do by default.
 #[unsafe(no_mangle)]
 pub extern "C" fn flexlog_log_committed(log: Option<&Log>) -> Option<Box<Log>> {
     guarded(|| log.map(|log| Box::new(log.committed()))).ok().flatten()
@@ -217,6 +223,12 @@ pub unsafe extern "C" fn flexlog_batch_header(
             unsafe { (pointers::array("name", name.cast(), name_size)?, pointers::bytes("value", value, value_size)?) };
         batch.header(name, (!value.is_null()).then_some(bytes))
     });
+}
+
+/// Sets the time of the record that was added last, in nanoseconds since 1970. By default it is that of the append.
+#[unsafe(no_mangle)]
+pub extern "C" fn flexlog_batch_time(batch: Option<&mut Batch>, time_ns: u64) {
+    on_batch(batch, |batch| batch.time(time_ns));
 }
 
 /// Adds the condition that the tag's last number is `last`, or with 0 that the tag never had a record.
@@ -348,7 +360,8 @@ pub extern "C" fn flexlog_tail(log: Option<&Log>) -> Box<Call> {
 
 /// Delivers the tag's records from `from` on, in order. A NULL tag selects the whole color, and 0 starts at the first
 /// record. Each result is a record, `FLEXLOG_TRIMMED` or `FLEXLOG_PROGRESS`, until an error ends the call. The
-/// subscription survives lost connections.
+/// subscription survives lost connections. If records are trimmed before it has delivered them, `FLEXLOG_FAILED`
+/// follows `FLEXLOG_TRIMMED`. Only one from 0 continues after the records that were gone when it began.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn flexlog_subscribe(
     log: Option<&Log>,
@@ -357,7 +370,23 @@ pub unsafe extern "C" fn flexlog_subscribe(
     from: u64,
 ) -> Box<Call> {
     // SAFETY: the header's contract.
-    on_log(log, |log| Ok(log.subscribe(unsafe { pointers::optional_tag(tag, tag_size) }?, SeqNum::from_raw(from))))
+    on_log(log, |log| {
+        Ok(log.subscribe(unsafe { pointers::optional_tag(tag, tag_size) }?, SeqNum::from_raw(from), false))
+    })
+}
+
+/// Like `flexlog_subscribe`, but it continues after each `FLEXLOG_TRIMMED`.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn flexlog_subscribe_skipping(
+    log: Option<&Log>,
+    tag: *const c_void,
+    tag_size: usize,
+    from: u64,
+) -> Box<Call> {
+    // SAFETY: the header's contract.
+    on_log(log, |log| {
+        Ok(log.subscribe(unsafe { pointers::optional_tag(tag, tag_size) }?, SeqNum::from_raw(from), true))
+    })
 }
 
 /// Removes all records up to and including `upto`, which must be below the tail. The result's `number` is the trim

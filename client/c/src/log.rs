@@ -4,7 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use flexlog_client::{Bytes, Condition, Event, LabelOutcome, Labels, Pending, Record, SeqNum, Subscription, Tag};
+use flexlog_client::{
+    Bytes, Condition, Event, LabelOutcome, Labels, Pending, Record, SeqNum, SubscribeError, Subscription, Tag,
+};
 
 use crate::call::Call;
 use crate::closing::Closing;
@@ -27,6 +29,10 @@ impl Log {
 
     pub(crate) fn committed(&self) -> Self {
         Self::new(self.inner.committed(), self.closing.clone(), Arc::clone(&self.runtime))
+    }
+
+    pub(crate) fn uncommitted(&self) -> Self {
+        Self::new(self.inner.uncommitted(), self.closing.clone(), Arc::clone(&self.runtime))
     }
 
     pub(crate) fn is_inherited(&self) -> bool {
@@ -119,11 +125,12 @@ impl Log {
         self.spawn(|log| async move { Ok(Outcome::number(log.tail().await?)) })
     }
 
-    pub(crate) fn subscribe(&self, tag: Option<Tag>, from: SeqNum) -> Call {
+    pub(crate) fn subscribe(&self, tag: Option<Tag>, from: SeqNum, skips_trimmed: bool) -> Call {
         let subscription = match tag {
             Some(tag) => self.inner.tag(tag).subscribe(from),
             None => self.inner.subscribe(from),
         };
+        let subscription = if skips_trimmed { subscription } else { subscription.fail_on_trim() };
         Call::inline(&self.runtime, next_event(Box::new(subscription)))
     }
 
@@ -193,7 +200,14 @@ async fn submit(
 fn next_event(mut subscription: Box<Subscription>) -> Step {
     Box::pin(async {
         let ended = || Error::new(Status::Closed, "the subscription has ended: subscribe again");
-        let outcome = match subscription.next().await.ok_or_else(ended)?? {
+        let event = match subscription.next().await.ok_or_else(ended)? {
+            // The point comes as after any read, and then the error, which a loop that ignores it cannot miss.
+            Err(error @ SubscribeError::Trimmed { point, .. }) => {
+                return Ok(Outcome::new(Status::Trimmed, point).followed_by(Box::pin(async { Err(error.into()) })));
+            }
+            event => event?,
+        };
+        let outcome = match event {
             Event::Record { number, record } => Outcome::record(number, record),
             Event::Trimmed { point } => Outcome::new(Status::Trimmed, point),
             Event::Progress { upto } => Outcome::new(Status::Progress, upto),

@@ -25,7 +25,7 @@ pub enum Status {
     NotFound = 3,
     /// The number will never have a record.
     Hole = 4,
-    /// The records up to and including `number` were trimmed. A subscription continues after them.
+    /// The records up to and including `number` were trimmed, in the color or under the reader's tag.
     Trimmed = 5,
     /// A subscription has delivered every record below `number`.
     Progress = 6,

@@ -114,7 +114,8 @@ func follow(ctx context.Context, stream flexlog.Stream, from, tail flexlog.SeqNu
 	defer subscription.Close()
 	for {
 		record, err := subscription.Next(ctx)
-		isEarlierTrim := errors.Is(err, flexlog.ErrTrimmed) && subscription.Position() <= from
+		var failure *flexlog.Error
+		isEarlierTrim := errors.As(err, &failure) && failure.Kind == flexlog.ErrTrimmed && failure.Number < from
 		if record.Number >= from || (err != nil && !isEarlierTrim) {
 			return record, err
 		}

@@ -76,11 +76,15 @@ export class Log {
   }
 
   /**
-   * This color, for reading only what Kafka's transactions have committed.
+   * This color, for also reading the records of open Kafka transactions, which may yet be aborted.
    *
-   * For `read`, `last`, `tail`, `records` and `follow`, it ends before the oldest open transaction, and has no aborted
-   * record or abort marker.
+   * Otherwise it ends before the oldest of them, for `read`, `last`, `tail`, `records` and `follow`.
    */
+  uncommitted(): Log {
+    return new Log(this.#source.connection, this.name, this.#isIdempotent, { uncommitted: true });
+  }
+
+  /** This color, for reading only what Kafka's transactions have committed, which is the default. */
   committed(): Log {
     return new Log(this.#source.connection, this.name, this.#isIdempotent, { committed: true });
   }

@@ -7,7 +7,7 @@ import { type RequestOptions, typeOf } from "./input.js";
 import { type SeqNum, optionalSeqNum } from "./seq-num.js";
 
 export interface ReadOptions extends RequestOptions {
-  /** The first number, or a time; by default the first record that is left. A time may add some earlier records. */
+  /** The first number, or a time for the first record of that time or later. By default the first that is left. */
   from?: SeqNum | string | Date | undefined;
   /** Only the records with this tag. */
   tag?: Data | undefined;
@@ -23,7 +23,7 @@ export interface Source {
   name: string;
   path: string;
   /** The parameters of each request for records or the tail. */
-  isolation: { committed?: true };
+  isolation: { committed?: true; uncommitted?: true };
 }
 
 /** The parameters of a reader's first request. */

@@ -27,10 +27,17 @@ export class LogRecord {
   readonly tags: readonly (string | Bytes)[];
   /** In the order in which they were given. */
   readonly headers: readonly Header[];
-  /** When it was appended, if that is known. */
+  /** Its writer's time, if that is known. A batch that has this record keeps it. */
   readonly time: Date | undefined;
   /** The W3C trace context of its append. */
   readonly traceparent: string | undefined;
+  /** `time` has only milliseconds. */
+  readonly #exactTime: string | undefined;
+
+  /** @internal */
+  static exactTimeOf(record: LogRecord): string | undefined {
+    return record.#exactTime;
+  }
 
   /** @internal */
   constructor(json: Json) {
@@ -40,6 +47,7 @@ export class LogRecord {
     this.headers = decodeHeaders(json.headers);
     this.time = decodeTime(json.time);
     this.traceparent = json.traceparent;
+    this.#exactTime = json.time ?? undefined;
   }
 
   /** The value of the last header with this name, if there is one. */
@@ -78,6 +86,7 @@ function encodeRecord(record: Data | NewRecord | LogRecord, sharedHeaders: objec
     tags: toTags(record.tags).map((tag) => ({ base64: tag.toBase64() })),
     headers: [...encodeHeaders(record.headers), ...sharedHeaders],
     traceparent: checkTraceparent(record.traceparent),
+    time: record instanceof LogRecord ? LogRecord.exactTimeOf(record) : undefined,
   };
 }
 

@@ -103,7 +103,8 @@ impl Merge {
         merged.passed.extend(ready.iter().map(|(which, (_, record))| (*which, delivered_cost(record))));
         let records = ready.into_iter().map(|(_, one)| one).collect();
         self.passed = self.passed.max(upto);
-        merged.deliveries.push(Delivery::Records { records, upto: self.passed });
+        // A wide color has no transactions.
+        merged.deliveries.push(Delivery::Records { records, upto: self.passed, is_committed: true });
     }
 }
 
@@ -137,7 +138,7 @@ mod tests {
             let mut costs = merged.passed.iter();
             for delivery in merged.deliveries {
                 match delivery {
-                    Delivery::Records { records, upto } => {
+                    Delivery::Records { records, upto, .. } => {
                         prop_assert!(upto.to_raw() >= self.upto, "it went back");
                         self.upto = upto.to_raw();
                         for (number, record) in records.to_records() {
@@ -254,11 +255,17 @@ mod tests {
         assert_eq!(merge.records(0, vec![record(6), record(8)], n(9)), Merged::default());
         let merged = merge.records(1, vec![record(7)], n(8));
         let records = vec![record(6), record(7)];
-        assert_eq!(merged.deliveries, [Delivery::Records { records: records.into_iter().collect(), upto: n(8) }]);
+        assert_eq!(
+            merged.deliveries,
+            [Delivery::Records { records: records.into_iter().collect(), upto: n(8), is_committed: true }]
+        );
         assert_eq!(merged.passed.iter().map(|(part, _)| *part).collect::<Vec<_>>(), [0, 1]);
         assert_eq!(merge.records(1, vec![], n(8)), Merged::default());
         let merged = merge.records(1, vec![], n(20));
-        assert_eq!(merged.deliveries, [Delivery::Records { records: [record(8)].into_iter().collect(), upto: n(9) }]);
+        assert_eq!(
+            merged.deliveries,
+            [Delivery::Records { records: [record(8)].into_iter().collect(), upto: n(9), is_committed: true }]
+        );
     }
 
     #[test]
@@ -267,7 +274,10 @@ mod tests {
         merge.records(0, vec![record(3), record(4)], n(5));
         let merged = merge.records(1, vec![record(3), record(4)], n(5));
         let records = vec![record(3), record(4)];
-        assert_eq!(merged.deliveries, [Delivery::Records { records: records.into_iter().collect(), upto: n(5) }]);
+        assert_eq!(
+            merged.deliveries,
+            [Delivery::Records { records: records.into_iter().collect(), upto: n(5), is_committed: true }]
+        );
         assert_eq!((merged.passed, merged.dropped), (vec![(0, 33), (0, 33)], vec![(1, 33), (1, 33)]));
     }
 
@@ -280,7 +290,10 @@ mod tests {
         assert_eq!(merged.dropped, [(0, 33)]);
         assert_eq!(merge.trimmed(0, n(4)), Merged::default());
         let merged = merge.records(1, vec![record(4)], n(12));
-        assert_eq!(merged.deliveries, [Delivery::Records { records: [record(9)].into_iter().collect(), upto: n(10) }]);
+        assert_eq!(
+            merged.deliveries,
+            [Delivery::Records { records: [record(9)].into_iter().collect(), upto: n(10), is_committed: true }]
+        );
         assert_eq!(merged.dropped, [(1, 33)]);
     }
 }

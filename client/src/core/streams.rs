@@ -61,6 +61,8 @@ pub enum Delivery {
         records: Block,
         /// Exclusive.
         upto: SeqNum,
+        /// Whether it is known that no transaction is open below `upto`.
+        is_committed: bool,
     },
     /// Records up to and including this number are trimmed. The subscription continues after it.
     Trimmed(SeqNum),
@@ -264,7 +266,7 @@ impl Streams {
         stream.heard = now;
         let next = stream.wanted.from;
         match answer {
-            Answer::Delivered { mut records, upto, .. } => {
+            Answer::Delivered { mut records, upto, is_committed, .. } => {
                 if records.first().is_some_and(|number| number < next) {
                     records.retain(|number, _| number >= next);
                 }
@@ -288,7 +290,7 @@ impl Streams {
                     stream.node = node;
                     self.dirty.push(id);
                 }
-                Some(Delivery::Records { records, upto: stream.wanted.from })
+                Some(Delivery::Records { records, upto: stream.wanted.from, is_committed })
             }
             Answer::Trimmed { point, .. } if point >= next => {
                 stream.wanted.from = point.above();

@@ -117,7 +117,7 @@ impl<S: Clone> Subscriptions<S> {
     ) {
         let Some(subscription) = self.open.get_mut(&id) else { return };
         let merged = match (delivery, &mut subscription.merge) {
-            (Delivery::Records { records, upto }, Some(merge)) => {
+            (Delivery::Records { records, upto, .. }, Some(merge)) => {
                 merge.records((stream - id) as usize, records.to_records(), upto)
             }
             (Delivery::Trimmed(point), Some(merge)) => merge.trimmed((stream - id) as usize, point),

@@ -534,10 +534,10 @@ fn calls_are_asked_again_and_answered_once() {
     bench.core.call(Time(500), AT_SHARD, 7, |id| Request::Tail { id, color });
     bench.core.call(Time(500), AT_SHARD, 8, |id| Request::Tail { id, color });
     let sent = bench.send();
-    bench.core.answer(bench.now, HOME, Answer::Tail { id: 1, tail: number(3) });
-    bench.core.answer(bench.now, HOME, Answer::Tail { id: 1, tail: number(4) });
+    bench.core.answer(bench.now, HOME, Answer::Tail { id: 1, tail: number(3), is_committed: true });
+    bench.core.answer(bench.now, HOME, Answer::Tail { id: 1, tail: number(4), is_committed: true });
     let calls = bench.outcomes().calls;
-    assert_eq!(calls, [(7, Ok(Answer::Tail { id: 1, tail: number(3) }))]);
+    assert_eq!(calls, [(7, Ok(Answer::Tail { id: 1, tail: number(3), is_committed: true }))]);
     bench.core.disconnected(HOME);
     bench.core.connected(HOME);
     assert_eq!(bench.send(), sent[1..]);
@@ -567,7 +567,7 @@ fn a_node_that_is_not_ready_is_asked_again() {
 fn delivered(id: RequestId, numbers: std::ops::Range<u32>, bytes: usize) -> Answer {
     let upto = number(numbers.end);
     let records = numbers.map(|i| (number(i), Record::new(vec![0; bytes]).unwrap())).collect();
-    Answer::Delivered { id, records, upto }
+    Answer::Delivered { id, records, upto, is_committed: true }
 }
 
 #[test]

@@ -10,7 +10,6 @@ use flexlog_protocol::net::ConnectError;
 use flexlog_protocol::{ClusterId, Labels, SeqNum};
 
 use super::{ClientBuilder, Handle};
-use crate::committed::Isolation;
 use crate::core::To;
 use crate::error::{CallError, ColorError, ReadError, StatusError};
 use crate::log::Log;
@@ -217,10 +216,9 @@ impl Client {
         let (mut asked, mut tails) = (VecDeque::new(), Vec::with_capacity(logs.len()));
         let mut rest = logs.iter();
         loop {
-            asked.extend(rest.by_ref().take(MAX_TAILS - asked.len()).map(|log| (log, log.ask_tail())));
+            asked.extend(rest.by_ref().take(MAX_TAILS - asked.len()).map(|log| (log, log.ask_marked_tail())));
             let Some((log, tail)) = asked.pop_front() else { return Ok(tails) };
-            let tail = tail.await?;
-            tails.push(if log.isolation() == Isolation::Uncommitted { tail } else { log.tail().await? });
+            tails.push(log.visible_tail(tail.await?).await?);
         }
     }
 

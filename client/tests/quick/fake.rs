@@ -144,8 +144,6 @@ pub struct State {
     pub close_after_notes: Option<usize>,
     /// Simulates a reader that aborts as soon as appends wait for a decision.
     pub impatient: bool,
-    /// The number that the log had reached at each time, in seconds.
-    pub times: BTreeMap<u64, SeqNum>,
     /// Auxiliary values, by node.
     aux: HashMap<(usize, Color, SeqNum), Bytes>,
     /// Unreachable nodes, by listener index.
@@ -379,7 +377,7 @@ impl State {
                 } else if let Some(answer) = log.blocker(id, ..=number) {
                     answer
                 } else if let Some((_, record)) = log.at(which).find(|(n, _)| *n == number) {
-                    Answer::Record { id, number, record: record.clone() }
+                    Answer::Record { id, number, record: record.clone(), is_committed: true }
                 } else if log.width > 1 && number < super::fake::number(log.next) {
                     Answer::Elsewhere { id }
                 } else if number < super::fake::number(log.next) {
@@ -397,7 +395,9 @@ impl State {
                     found if log.blocker(id, ..=found.map_or(SeqNum::MAX, |(n, _)| *n)).is_some() => {
                         log.blocker(id, ..).unwrap()
                     }
-                    Some((number, record)) => Answer::Record { id, number: *number, record: record.clone() },
+                    Some((number, record)) => {
+                        Answer::Record { id, number: *number, record: record.clone(), is_committed: true }
+                    }
                     None => Answer::NotYet { id, tail: number(log.next) },
                 }
             }
@@ -412,11 +412,15 @@ impl State {
                     Some((n, _)) if log.trimmed.is_some_and(|point| *n <= point) => {
                         Answer::Trimmed { id, point: log.trimmed.unwrap() }
                     }
-                    Some((number, record)) => Answer::Record { id, number: *number, record: record.clone() },
+                    Some((number, record)) => {
+                        Answer::Record { id, number: *number, record: record.clone(), is_committed: true }
+                    }
                     None => Answer::NothingBefore { id },
                 }
             }
-            Request::Tail { id, color } => Answer::Tail { id, tail: number(self.logs[&color.0].next) },
+            Request::Tail { id, color } => {
+                Answer::Tail { id, tail: number(self.logs[&color.0].next), is_committed: true }
+            }
             Request::Note { id, note, .. } => {
                 let answer = match self.note(note) {
                     Ok(commit) => Answer::Noted { id, commit },
@@ -438,9 +442,13 @@ impl State {
                 }
                 Answer::Aux { id, value: self.aux.get(&place).cloned() }
             }
-            Request::Since { id, unix_secs, .. } => {
-                let sample = self.times.range(..=unix_secs).next_back();
-                Answer::Since { id, number: sample.map_or(SeqNum::MIN, |(_, number)| *number) }
+            Request::SeekTime { id, color, time, .. } => {
+                match self.logs[&color.0].at(which).find(|(_, record)| record.attributes().time >= time) {
+                    Some((number, record)) => {
+                        Answer::Record { id, number: *number, record: record.clone(), is_committed: false }
+                    }
+                    None => Answer::NothingBefore { id },
+                }
             }
             Request::Trim { id, color, upto } => {
                 let log = self.logs.get_mut(&color.0).unwrap();
@@ -495,13 +503,13 @@ impl State {
 
     /// The answer to a call that names an id which its color does not have any more.
     fn about_old_id(&self, request: &Request) -> Option<Answer> {
-        use Request::{Aux, Read, ReadNext, ReadPrev, Since, Tail, Trim};
+        use Request::{Aux, Read, ReadNext, ReadPrev, SeekTime, Tail, Trim};
         let &(Read { id, color, .. }
         | ReadNext { id, color, .. }
         | ReadPrev { id, color, .. }
         | Tail { id, color }
         | Trim { id, color, .. }
-        | Since { id, color, .. }
+        | SeekTime { id, color, .. }
         | Aux { id, color, .. }
         | Request::Locate { id, color }
         | Request::Note { id, note: Note::Resolve { color, .. } | Note::TrimTag { color, .. }, .. }) = request
@@ -620,7 +628,12 @@ impl State {
         sub.next = sub.next.max(upto);
         if !records.is_empty() || upto > sub.told {
             sub.told = upto;
-            answers.push(Answer::Delivered { id, records: Vec::into_iter(records).collect(), upto });
+            answers.push(Answer::Delivered {
+                id,
+                records: Vec::into_iter(records).collect(),
+                upto,
+                is_committed: true,
+            });
         }
         if let Some((number, decision)) = waiting.filter(|(n, _)| *n == sub.next)
             && sub.waits.replace(decision) != Some(decision)

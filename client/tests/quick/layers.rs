@@ -115,15 +115,15 @@ async fn a_wide_color_has_tags_and_no_conditions_on_them() {
 
 #[tokio::test]
 async fn a_subscription_begins_now_or_at_a_time() {
-    let (node, client) = client().await;
+    let (_node, client) = client().await;
     let log = client.color("c").await.unwrap();
-    for i in 0..4 {
-        log.append(i.to_string()).await.unwrap();
-    }
-    node.tell(|state| state.times = [(100, number(1)), (110, number(2))].into());
     let at = |secs| SystemTime::UNIX_EPOCH + Duration::from_secs(secs);
+    for secs in [100, 109, 110, 120] {
+        log.append_record(Record::new("timed").unwrap().with_time(at(secs))).await.unwrap();
+    }
+    assert_eq!(log.since(at(121)).await, Ok(number(4)));
     assert_eq!(log.since(at(109)).await, Ok(number(1)));
-    assert_eq!(log.since(SystemTime::UNIX_EPOCH - Duration::from_secs(1)).await, Ok(SeqNum::MIN));
+    assert_eq!(log.since(SystemTime::UNIX_EPOCH - Duration::from_secs(1)).await, Ok(number(0)));
     let (mut since, mut now) = (log.subscribe_since(at(110)).await.unwrap(), log.subscribe_from_now().await.unwrap());
     log.append("4").await.unwrap();
     assert_eq!(next_record(&mut since).await.0, number(2));

@@ -80,7 +80,7 @@ async fn every_operation_finds_the_color() {
     shift(&node);
     assert_eq!(log.set_aux(number(1), "state").await, Ok(()));
     shift(&node);
-    assert_eq!(log.since(std::time::SystemTime::now()).await, Ok(SeqNum::MIN));
+    assert_eq!(log.since(std::time::SystemTime::now()).await, log.tail().await);
     shift(&node);
     let mut writer = tagged.writer(Some(number(1))).await.unwrap();
     shift(&node);

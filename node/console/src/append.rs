@@ -29,9 +29,9 @@ const MAX_GROUP_BYTES: u64 = 64 << 10;
 /// Arguments of `flexlog append`.
 #[derive(Args)]
 pub struct AppendArgs {
-    /// The color, which is created if it does not exist. Optional with JSON input whose lines name their colors, such
-    /// as the output of `tail --json --names`.
-    #[arg(required_unless_present_any = ["json", "input"], required_if_eq_any = [("input", "bytes"), ("input", "text")])]
+    /// The color, which is created if it does not exist. Optional with `--input json` if the lines name their colors,
+    /// as in the output of `tail --json --names`.
+    #[arg(required_unless_present = "input", required_if_eq_any = [("input", "bytes"), ("input", "text")])]
     color: Option<String>,
     /// Read from this file instead of standard input.
     #[arg(long, value_name = "F")]
@@ -39,8 +39,7 @@ pub struct AppendArgs {
     /// Append the whole input as one record, byte for byte, instead of one record per line.
     #[arg(long, requires = "color")]
     raw: bool,
-    /// How lines become records. The default is text, or json if --json is given and the input starts like that; each
-    /// kind of conversion is then reported once.
+    /// How lines become records. The default is text, with a note for each kind of conversion.
     #[arg(long, value_enum, value_name = "FORMAT", ignore_case = true, conflicts_with = "raw")]
     input: Option<LineFormat>,
     /// Fail if the color does not exist.
@@ -130,7 +129,7 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
     let form = match args.input {
         Some(format) => Form::Lines(format),
         None if args.raw => Form::Whole,
-        None => Form::Detected { may_be_json: args.common.json },
+        None => Form::Default,
     };
     for tag in &args.tags {
         tags::check_for_append(found.as_ref(), tag).await?;

@@ -1,4 +1,7 @@
-//! Records as lines of JSON: the output of `read --json` and `tail --json`, and the input of `append --json`.
+//! Records as lines of JSON: the output of `read --json` and `tail --json`, and the input of `append --input json`.
+
+use std::fmt::Display;
+use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -32,10 +35,10 @@ impl Encoding {
         }
     }
 
-    fn decode(self, text: String) -> Option<Vec<u8>> {
+    fn decode(self, field: &str, text: String) -> Result<Vec<u8>, String> {
         match self {
-            Self::Base64 => STANDARD.decode(text).ok(),
-            Self::Utf8 => Some(text.into_bytes()),
+            Self::Base64 => STANDARD.decode(text).map_err(|_| format!("field `{field}` is not base64")),
+            Self::Utf8 => Ok(text.into_bytes()),
         }
     }
 }
@@ -79,26 +82,21 @@ pub(crate) enum Printed {
 
 /// The JSON form of a line. An object with unknown fields is not this command's output.
 #[derive(Deserialize)]
-#[serde(untagged, deny_unknown_fields)]
-enum Object {
-    Record {
-        number: String,
-        payload: String,
-        #[serde(default)]
-        tags: Vec<String>,
-        #[serde(default)]
-        headers: Vec<HeaderObject>,
-        #[serde(default)]
-        encoding: Encoding,
-        color: Option<String>,
-        time: Option<String>,
-        traceparent: Option<String>,
-    },
-    Trimmed {
-        trimmed: String,
-        #[serde(rename = "color")]
-        _color: Option<String>,
-    },
+#[serde(deny_unknown_fields, expecting = "an object")]
+struct Object {
+    number: Option<String>,
+    payload: Option<String>,
+    #[serde(default)]
+    tags: Vec<String>,
+    #[serde(default)]
+    headers: Vec<HeaderObject>,
+    #[serde(default)]
+    encoding: Encoding,
+    color: Option<String>,
+    time: Option<String>,
+    traceparent: Option<String>,
+    /// Only in a line that has no record.
+    trimmed: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -108,30 +106,36 @@ struct HeaderObject {
     value: Option<String>,
 }
 
-impl HeaderObject {
-    fn decode(self, encoding: Encoding) -> Option<Header> {
-        let Some(value) = self.value else { return Some((self.name, None)) };
-        Some((self.name, Some(encoding.decode(value)?)))
-    }
+fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, String> {
+    text.parse().map_err(|error| format!("field `{field}` is invalid: {error}"))
 }
 
 impl Printed {
-    /// Parses a line; `None` if it is not this command's output.
-    pub(crate) fn read(line: &[u8]) -> Option<Self> {
-        let is_number = |text: &str| text.parse::<SeqNum>().is_ok();
-        match serde_json::from_slice(line).ok()? {
-            Object::Record { number, payload, tags, headers, encoding, color, time, traceparent }
-                if is_number(&number) =>
-            {
-                let time = time.map(|time| time.parse()).transpose().ok()?;
-                let trace = traceparent.map(|trace| trace.parse()).transpose().ok()?;
-                let tags = tags.into_iter().map(|tag| Tag::new(encoding.decode(tag)?).ok()).collect::<Option<_>>()?;
-                let headers = headers.into_iter().map(|header| header.decode(encoding)).collect::<Option<_>>()?;
-                Some(Self::Record { color, time, trace, payload: encoding.decode(payload)?, tags, headers })
+    /// Parses a line. The error says why it is not this command's output.
+    pub(crate) fn read(line: &[u8]) -> Result<Self, String> {
+        let Object { number, payload, tags, headers, encoding, color, time, traceparent, trimmed } =
+            serde_json::from_slice(line).map_err(|error| {
+                // The parser counts lines from the start of this one.
+                error.to_string().replace(" at line 1 column", " at column")
+            })?;
+        if let Some(point) = trimmed {
+            if number.is_some() || payload.is_some() {
+                return Err("a record has no field `trimmed`".to_owned());
             }
-            Object::Trimmed { trimmed, .. } if is_number(&trimmed) => Some(Self::Trimmed),
-            _ => None,
+            return parse::<SeqNum>("trimmed", &point).map(|_| Self::Trimmed);
         }
+        parse::<SeqNum>("number", &number.ok_or("missing field `number`")?)?;
+        let payload = encoding.decode("payload", payload.ok_or("missing field `payload`")?)?;
+        let time = time.map(|time| parse("time", &time)).transpose()?;
+        let trace = traceparent.map(|trace| parse("traceparent", &trace)).transpose()?;
+        let tag =
+            |tag| Tag::new(encoding.decode("tags", tag)?).map_err(|error| format!("field `tags` is invalid: {error}"));
+        let header = |HeaderObject { name, value }| {
+            value.map(|value| encoding.decode("headers", value)).transpose().map(|value| (name, value))
+        };
+        let tags = tags.into_iter().map(tag).collect::<Result<_, _>>()?;
+        let headers = headers.into_iter().map(header).collect::<Result<_, _>>()?;
+        Ok(Self::Record { color, time, trace, payload, tags, headers })
     }
 }
 
@@ -152,25 +156,27 @@ mod tests {
                 let line = record(SeqNum::MIN, &given, as_text).to_string();
                 let expected =
                     Printed::Record { color: None, time: None, trace: None, payload: payload.to_vec(), tags, headers };
-                assert_eq!(Printed::read(line.as_bytes()), Some(expected), "{line}");
+                assert_eq!(Printed::read(line.as_bytes()), Ok(expected), "{line}");
             }
         }
-        assert_eq!(Printed::read(br#"{"trimmed":"2.7"}"#), Some(Printed::Trimmed));
-        for line in [
-            "",
-            "one",
-            "{}",
-            "1.0",
-            r#"{"number":"1.0"}"#,
-            r#"{"number":1.0,"payload":"YQ=="}"#,
-            r#"{"number":"7","payload":"YQ=="}"#,
-            r#"{"number":"1.0","payload":"hello!"}"#,
-            r#"{"number":"1.0","payload":"YQ==","price":7}"#,
-            r#"{"number":"1.0","payload":"YQ==","time":"noon"}"#,
-            r#"{"number":"1.0","payload":"YQ==","encoding":"hex"}"#,
-            r#"{"trimmed":"yes"}"#,
+        assert_eq!(Printed::read(br#"{"trimmed":"2.7"}"#), Ok(Printed::Trimmed));
+        for (line, why) in [
+            ("", "EOF"),
+            ("one", "expected"),
+            ("{}", "missing field `number`"),
+            ("1.0", "expected an object"),
+            (r#"{"number":"1.0"}"#, "missing field `payload`"),
+            (r#"{"number":1.0,"payload":"YQ=="}"#, "expected a string"),
+            (r#"{"number":"7","payload":"YQ=="}"#, "field `number`"),
+            (r#"{"number":"1.0","payload":"hello!"}"#, "field `payload`"),
+            (r#"{"number":"1.0","payload":"YQ==","price":7}"#, "unknown field `price`"),
+            (r#"{"number":"1.0","payload":"YQ==","time":"noon"}"#, "field `time`"),
+            (r#"{"number":"1.0","payload":"YQ==","encoding":"hex"}"#, "`hex`"),
+            (r#"{"number":"1.0","payload":"YQ==","trimmed":"1.0"}"#, "field `trimmed`"),
+            (r#"{"trimmed":"yes"}"#, "field `trimmed`"),
         ] {
-            assert_eq!(Printed::read(line.as_bytes()), None, "{line}");
+            let refusal = Printed::read(line.as_bytes()).unwrap_err();
+            assert!(refusal.contains(why), "{line}: {refusal}");
         }
     }
 }

@@ -6,6 +6,7 @@ mod table;
 mod tail;
 mod waiting;
 
+use std::cell::Cell;
 use std::pin::pin;
 
 use clap::Args;
@@ -35,14 +36,27 @@ pub struct ReadArgs {
     /// Print only records with this tag.
     #[arg(long, value_name = "TAG", value_parser = tags::known)]
     tag: Option<Tag>,
-    /// Print only what Kafka's transactions have committed: no aborted record, and none from the oldest open
-    /// transaction on.
-    #[arg(long)]
-    committed: bool,
+    #[command(flatten)]
+    mode: Mode,
     #[command(flatten)]
     shape: Shape,
     #[command(flatten)]
     common: Common,
+}
+
+/// Which records are read, and whether lost ones are an error.
+#[derive(Args, Clone, Copy)]
+struct Mode {
+    /// Also print the records of open Kafka transactions, which may yet be aborted. By default the color ends before
+    /// the oldest of them.
+    #[arg(long)]
+    uncommitted: bool,
+    /// The default.
+    #[arg(long = "committed", hide = true, conflicts_with = "uncommitted")]
+    _committed: bool,
+    /// Continue after records that were trimmed before they were printed, instead of failing.
+    #[arg(long)]
+    skip_trimmed: bool,
 }
 
 /// The number to start at.
@@ -66,7 +80,7 @@ impl Start {
         let Some(from) = self.number().filter(|from| *from > tail) else { return Ok(()) };
         let log = &stream.log;
         // The records of an open transaction have their numbers already.
-        let tail = if stream.is_committed { log.stable(None).await?.end } else { tail };
+        let tail = log.uncommitted().tail().await?;
         if from > tail {
             log.check_start(from).await?;
             let name = log.name();
@@ -76,39 +90,41 @@ impl Start {
     }
 }
 
+/// Whether a reader that starts here needs all later records. Epoch 0 has none, and stands for the first that is left.
+fn is_position(from: SeqNum) -> bool {
+    from.epoch() > SeqNum::MIN.epoch()
+}
+
 /// A color, or the records of it that have a tag.
 struct Stream {
     log: Log,
     tagged: Option<Tagged>,
-    /// Whether `log` and `tagged` read only [committed](Log::committed) records.
-    is_committed: bool,
+    mode: Mode,
+    /// Whether a trim that it meets has taken records that it needs. Before that it takes whatever is left.
+    has_position: Cell<bool>,
     label: Label,
 }
 
 impl Stream {
     /// The `nth` that a command prints.
-    async fn open(
-        client: &Client,
-        color: &str,
-        tag: Option<Tag>,
-        is_committed: bool,
-        nth: usize,
-    ) -> Result<Self, Stop> {
+    async fn open(client: &Client, color: &str, tag: Option<Tag>, mode: Mode, nth: usize) -> Result<Self, Stop> {
         let log = suggest::existing_color(client, color).await?;
-        let log = if is_committed { log.committed() } else { log };
+        let log = if mode.uncommitted { log.uncommitted() } else { log };
         let tagged = match tag {
             Some(tag) => Some(log.tag(tags::of(Some(&log), tag).await?)),
             None => None,
         };
         let label = Label { name: log.name().to_owned(), style: terminal::hue(nth) };
-        Ok(Self { log, tagged, is_committed, label })
+        Ok(Self { log, tagged, mode, has_position: Cell::new(false), label })
     }
 
     /// Says so if a read has ended at `tail` because of an open transaction.
     async fn note_if_held(&self, tail: SeqNum) -> Result<(), ReadError> {
-        if self.is_committed && self.log.stable(None).await?.hold.is_some_and(|(_, number)| number == tail) {
+        if !self.mode.uncommitted && self.log.open_transaction().await? == Some(tail) {
             let name = &self.label.name;
-            note(&format!("{name} has an open Kafka transaction from {tail} on: see `flexlog transaction list`"));
+            note(&format!(
+                "{name} has an open Kafka transaction from {tail} on: see `flexlog transaction list`, or add --uncommitted"
+            ));
         }
         Ok(())
     }
@@ -122,7 +138,17 @@ impl Stream {
 
     fn print(&self, output: &mut Output, event: Event) -> Result<(), Stop> {
         match event {
-            Event::Record { number, record } => output.record(&self.label, number, &record),
+            Event::Record { number, record } => {
+                self.has_position.set(true);
+                output.record(&self.label, number, &record)
+            }
+            Event::Trimmed { point } if self.has_position.get() && !self.mode.skip_trimmed => {
+                output.flush()?;
+                Err(Stop::Failed(format!(
+                    "{} was trimmed up to {point} before it was read that far: add --skip-trimmed to continue after it",
+                    self.label.name
+                )))
+            }
             Event::Trimmed { point } => output.trimmed(&self.label, point),
             Event::Progress { .. } => output.flush(),
         }
@@ -142,13 +168,14 @@ pub fn run_read(args: ReadArgs) -> Running {
 }
 
 async fn read_command(args: ReadArgs) -> Result<(), Stop> {
-    let stream = Stream::open(&args.common.connect().await?, &args.color, args.tag, args.committed, 0).await?;
+    let stream = Stream::open(&args.common.connect().await?, &args.color, args.tag, args.mode, 0).await?;
     let mut output = args.common.output().with_shape(args.shape);
     if let Some(number) = args.number {
         read_one(&stream, number, &mut output).await?;
     } else {
         let tail = stream.log.tail().await?;
         args.start.check(&stream, tail).await?;
+        stream.has_position.set(args.start.number().is_some_and(is_position));
         // A record requested by number may be about to arrive; all other reads end at the current tail.
         let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end: tail, limit: args.limit };
         table::print(&stream, span, args.to, &mut output).await?;
@@ -159,7 +186,8 @@ async fn read_command(args: ReadArgs) -> Result<(), Stop> {
 
 async fn read_one(stream: &Stream, number: SeqNum, output: &mut Output) -> Result<(), Stop> {
     let color = &stream.label.name;
-    Err(Stop::Failed(match stream.log.read(number).await? {
+    let (outcome, is_held) = stream.log.read_or_held(number).await?;
+    Err(Stop::Failed(match outcome {
         ReadOutcome::Record(record) => return output.record(&stream.label, number, &record),
         ReadOutcome::Hole => {
             format!(
@@ -173,27 +201,12 @@ async fn read_one(stream: &Stream, number: SeqNum, output: &mut Output) -> Resul
                 point.above()
             )
         }
-        ReadOutcome::NotYet { tail } => explain_not_yet(stream, number, tail).await?,
+        ReadOutcome::NotYet { tail } if is_held => format!(
+            "{number} of {color} is in or after a Kafka transaction that is open since {tail}: try again when that has \
+             ended, or add --uncommitted"
+        ),
+        ReadOutcome::NotYet { tail } => format!("{color} has no record at {number} yet: its next number is {tail}"),
     }))
-}
-
-async fn explain_not_yet(stream: &Stream, number: SeqNum, mut tail: SeqNum) -> Result<String, ReadError> {
-    let color = &stream.label.name;
-    if stream.is_committed {
-        let stable = stream.log.stable(None).await?;
-        if (stable.bound()..stable.end).contains(&number) {
-            return Ok(format!(
-                "{number} of {color} is in or after a Kafka transaction that is open since {}: try again when that \
-                 has ended, or omit --committed",
-                stable.bound()
-            ));
-        }
-        if number < stable.end {
-            return Ok(format!("{number} of {color} was not committed yet when it was read: try again"));
-        }
-        tail = stable.end;
-    }
-    Ok(format!("{color} has no record at {number} yet: its next number is {tail}"))
 }
 
 /// Records to read.

@@ -93,8 +93,8 @@ pub(crate) enum Form {
     Whole,
     /// One record a line, in a format that the user chose.
     Lines(LineFormat),
-    /// One record a line, as text, or with `may_be_json` as JSON if it starts like that. Each conversion is reported.
-    Detected { may_be_json: bool },
+    /// One record a line, as text. Each conversion is reported.
+    Default,
 }
 
 /// An input that was not read yet.

@@ -45,7 +45,7 @@ pub async fn also_meant(log: &Log, tag: &Tag) -> Result<Option<Tag>, Stop> {
     let usual: String = String::from_utf8_lossy(tag.as_bytes()).trim().nfc().collect();
     let Some(usual) = Tag::new(usual).ok().filter(|usual| usual != tag) else { return Ok(None) };
     for spelling in [tag, &usual] {
-        match log.tag(spelling.clone()).read_prev(SeqNum::MAX).await {
+        match log.uncommitted().tag(spelling.clone()).read_prev(SeqNum::MAX).await {
             Ok(PrevOutcome::Record { .. }) => return Ok(None),
             Err(error) if error.access_refusal() == Some(AccessRefusal::Denied) => return Ok(None),
             outcome => drop(outcome?),
@@ -77,7 +77,7 @@ async fn refuse_blank(log: Option<&Log>, tag: &Tag) -> Result<(), Stop> {
 
 async fn has_records(log: Option<&Log>, tag: &Tag) -> Result<bool, Stop> {
     let Some(log) = log else { return Ok(false) };
-    match log.tag(tag.clone()).read_prev(SeqNum::MAX).await {
+    match log.uncommitted().tag(tag.clone()).read_prev(SeqNum::MAX).await {
         // Appending and trimming need no right to read.
         Err(error) if error.access_refusal() == Some(AccessRefusal::Denied) => Ok(false),
         outcome => Ok(matches!(outcome?, PrevOutcome::Record { .. })),

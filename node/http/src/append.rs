@@ -74,19 +74,12 @@ struct AppendedMany {
     first: Number,
     last: Number,
     count: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<&'static str>,
 }
 
 impl AppendedMany {
     fn new(first: SeqNum, count: u32) -> Self {
         // The numbers of an append are within one epoch.
-        Self {
-            first: Number(first),
-            last: Number(first.plus(count.saturating_sub(1)).unwrap_or(first)),
-            count,
-            warning: None,
-        }
+        Self { first: Number(first), last: Number(first.plus(count.saturating_sub(1)).unwrap_or(first)), count }
     }
 }
 
@@ -106,7 +99,6 @@ pub(crate) struct Append {
     extension_bytes: usize,
     may_split: bool,
     keeps_time: bool,
-    warning: Option<&'static str>,
 }
 
 /// What a record of a batch may have besides its payload.
@@ -161,7 +153,7 @@ impl Append {
             let problem = Problem::new(Code::UNSUPPORTED, "split=true excludes conditions and an Idempotency-Key");
             return Err(problem.next_step("Omit split, and send up to 4096 records and 4 MiB in each request."));
         }
-        let keeps_time = query.flag("keep_time")?;
+        let keeps_time = query.optional_flag("keep_time")? != Some(false);
         Ok(Self {
             records: Vec::new(),
             conditions,
@@ -173,7 +165,6 @@ impl Append {
             extension_bytes: 0,
             may_split,
             keeps_time,
-            warning: None,
         })
     }
 
@@ -192,13 +183,11 @@ impl Append {
         let trace = traceparent.map(|text| text.parse()).transpose().map_err(Problem::bad_request)?;
         let time = match time {
             Some(time) if self.keeps_time => Some(json::parse_time(&time).ok_or_else(|| {
-                Problem::bad_request("invalid time: expected one from 1970 to 2554, such as 2026-01-31T12:00:00Z")
+                Problem::bad_request(
+                    "invalid time: give one from 1970 to 2554, such as 2026-01-31T12:00:00Z, or omit it",
+                )
             })?),
-            Some(_) => {
-                self.warning = Some("`time` was replaced by the time of the append: pass keep_time=true to keep it");
-                None
-            }
-            None => None,
+            _ => None,
         };
         self.add(data.0, Attributes { tags, headers, trace, time })
     }
@@ -269,14 +258,13 @@ impl Append {
         // An append continues if its client disconnects, so a task holds its reservations until it completes.
         let task = tokio::spawn(async move {
             let _memory = memory;
-            let warning = self.warning;
             let (appended, is_replay) = if self.may_split {
                 (split::append(self, &call).await?, false)
             } else {
                 let Outcome { first, is_replay } = self.send(&call).await?;
                 (AppendedMany::new(first, self.records.len() as u32), is_replay)
             };
-            let mut response = call.answer(&answer(AppendedMany { warning, ..appended }))?;
+            let mut response = call.answer(&answer(appended))?;
             if is_replay {
                 response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
             }

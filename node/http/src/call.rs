@@ -181,7 +181,11 @@ impl Query {
     }
 
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
-        Ok(self.parsed(name, "true or false", |text| text.to_ascii_lowercase().parse().ok())? == Some(true))
+        Ok(self.optional_flag(name)? == Some(true))
+    }
+
+    pub(crate) fn optional_flag(&self, name: &str) -> Result<Option<bool>, Problem> {
+        self.parsed(name, "true or false", |text| text.to_ascii_lowercase().parse().ok())
     }
 
     pub(crate) fn time(&self, name: &str) -> Result<Option<SystemTime>, Problem> {
@@ -195,7 +199,11 @@ impl Query {
     }
 
     pub(crate) fn isolation(&self) -> Result<Isolation, Problem> {
-        Ok(if self.flag("committed")? { Isolation::Committed } else { Isolation::Uncommitted })
+        match (self.flag("uncommitted")?, self.optional_flag("committed")?) {
+            (true, Some(true)) => Err(Problem::bad_request("'committed' and 'uncommitted' exclude each other")),
+            (true, _) | (_, Some(false)) => Ok(Isolation::Uncommitted),
+            (false, _) => Ok(Isolation::Committed),
+        }
     }
 }
 
@@ -209,8 +217,8 @@ pub(crate) enum Isolation {
 impl Isolation {
     pub(crate) fn apply(self, log: Log) -> Log {
         match self {
-            Self::Uncommitted => log,
-            Self::Committed => log.committed(),
+            Self::Uncommitted => log.uncommitted(),
+            Self::Committed => log,
         }
     }
 }

@@ -62,7 +62,7 @@ async fn stats_json(client: &Client, info: &ColorInfo) -> Result<Value, Problem>
     let log = client.log(info)?;
     let stats = log.stats().await?;
     Ok(json!({
-        "tail": Number(log.tail().await?),
+        "tail": Number(log.uncommitted().tail().await?),
         "count": stats.count,
         "bytes": stats.bytes,
         "first": stats.first.map(Number),

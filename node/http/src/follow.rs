@@ -64,7 +64,8 @@ struct Selection {
 }
 
 pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
-    let query = call.query(&["from", "since", "last", "tag", "committed", "wait", "cluster", "access_token"])?;
+    let query =
+        call.query(&["from", "since", "last", "tag", "uncommitted", "committed", "wait", "cluster", "access_token"])?;
     let query = query.without_default("last", 0);
     query.either(&["from", "since", "last"])?;
     check_cluster(&call, query.parsed("cluster", "a cluster's id", |text| text.parse().ok())?)?;
@@ -113,12 +114,12 @@ pub(crate) async fn follow(call: Call) -> Result<Response, Problem> {
 
 async fn open(call: &Call, reader: &Logs, start: Start, selection: &Selection) -> Result<Follower, Problem> {
     let tag = selection.tag.as_ref();
-    let open = |uncommitted: Log| async move {
-        let log = selection.isolation.apply(uncommitted.clone());
+    let open = |log| async move {
+        let log = selection.isolation.apply(log);
         let from = match start {
             Start::From(from) => from,
             // A valid position may be beyond an open transaction.
-            Start::Resume(from) => check_resume(&uncommitted, from).await?,
+            Start::Resume(from) => check_resume(&log.uncommitted(), from).await?,
             Start::Since(time) => log.since(time).await?,
             Start::Last(count) => start_of_last(&log, tag, count).await?,
         };

@@ -167,7 +167,8 @@ impl Keyed<'_> {
     }
 
     async fn last_stored(&self, log: &Log) -> Result<PrevOutcome, Problem> {
-        Ok(log.tag(self.key.clone()).read_prev(SeqNum::MAX).await?)
+        // The append may follow an open transaction.
+        Ok(log.uncommitted().tag(self.key.clone()).read_prev(SeqNum::MAX).await?)
     }
 
     /// The outcome of the stored append that ends with `record` at `last`, if it has the same records.
@@ -196,7 +197,7 @@ impl Keyed<'_> {
             }
             // An append's numbers are consecutive, and within one epoch.
             let Some(previous) = number.below().filter(|_| number.counter() > 0) else { return Ok(ours.len() == 0) };
-            match log.read(previous).await? {
+            match log.uncommitted().read(previous).await? {
                 // An earlier use of a released key. A batch without a digest has one time for all its records.
                 ReadOutcome::Record(record) if ours.len() == 0 && !is_indexed && record.time() != stored.time() => {
                     return Ok(true);

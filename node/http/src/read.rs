@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::call::{Call, Isolation};
+use crate::call::Call;
 use crate::caller::Missing;
 use crate::json::{self, Number, StoredRecord};
 use crate::problem::{Code, Problem};
@@ -32,32 +32,23 @@ const STREAM_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
     let is_json = |text: &str| ["raw", "json"].contains(&text).then_some(text == "json");
-    let query = call.query(&["format", "committed"])?;
+    let query = call.query(&["format", "uncommitted", "committed"])?;
     let is_json = query.parsed("format", "raw or json", is_json)? == Some(true);
     let isolation = query.isolation()?;
     let color = call.color();
     let number = call.number()?;
     let problem = |code, what| Problem::new(code, format!("{number} of color '{color}' {what}"));
-    let read = |log: Log| async move {
-        let outcome = isolation.apply(log.clone()).read(number).await?;
-        if let (ReadOutcome::NotYet { tail }, Isolation::Committed) = (&outcome, isolation) {
-            let stable = log.stable(None).await?;
-            if (stable.bound()..stable.end).contains(&number) {
-                let step = "Wait for it with GET …/follow?from=NUMBER&committed=true, or omit committed.";
-                let open = problem(Code::NOT_YET, "is in or after a Kafka transaction that is still open");
-                return Err(open.with("tail", *tail).next_step(step));
-            }
-            // An open transaction may keep `tail` in an earlier epoch.
-            if number.epoch() <= stable.end.epoch() {
-                return Err(problem(Code::NOT_YET, "has no record yet").with("tail", *tail));
-            }
-        }
-        Ok(outcome)
-    };
-    let record = match call.caller.reader.with(color, Missing::Fail, read).await? {
+    let read = |log| async move { Ok(isolation.apply(log).read_or_held(number).await?) };
+    let (outcome, is_held) = call.caller.reader.with(color, Missing::Fail, read).await?;
+    let record = match outcome {
         ReadOutcome::Record(record) => record,
         ReadOutcome::Hole => return Err(problem(Code::HOLE, "names no record, and never will")),
         ReadOutcome::Trimmed { point } => return Err(problem(Code::TRIMMED, "was trimmed").with("trimmed", point)),
+        ReadOutcome::NotYet { tail } if is_held => {
+            let step = "Wait for it with GET …/follow?from=NUMBER, or pass uncommitted=true.";
+            let open = problem(Code::NOT_YET, "is in or after a Kafka transaction that is still open");
+            return Err(open.with("tail", tail).next_step(step));
+        }
         ReadOutcome::NotYet { tail } if number.epoch() > tail.epoch() => {
             let step = "Check that the number is from this color and cluster. GET …/follow waits for new records.";
             return Err(problem(Code::NOT_YET, "is in an epoch that has not begun").with("tail", tail).next_step(step));
@@ -82,7 +73,7 @@ pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
 }
 
 pub(crate) async fn tail(call: Call) -> Result<Response, Problem> {
-    let isolation = call.query(&["committed"])?.isolation()?;
+    let isolation = call.query(&["uncommitted", "committed"])?.isolation()?;
     let read = |log| async move { Ok(isolation.apply(log).tail().await?) };
     let tail = call.caller.reader.with(call.color(), Missing::Fail, read).await?;
     call.answer(&json!({ "tail": Number(tail) }))
@@ -104,7 +95,7 @@ struct Page {
 }
 
 pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
-    let query = call.query(&["from", "since", "to", "limit", "last", "tag", "committed"])?;
+    let query = call.query(&["from", "since", "to", "limit", "last", "tag", "uncommitted", "committed"])?;
     let query = query.without_default("limit", DEFAULT_LIMIT);
     query.either(&["from", "since"])?;
     query.either(&["limit", "last"])?;

@@ -123,7 +123,7 @@ impl Logs {
         if let Some((_, appender)) = self.known.borrow().get(&partition.serial) {
             return Ok(Rc::clone(appender));
         }
-        let log = partition.observe(self.client.existing_color(partition.log.name()).await)?;
+        let log = partition.observe(self.client.existing_color(partition.log.name()).await)?.verbatim();
         if log.color() != partition.log.color() {
             // This fails if the name has passed to a new color, and not if the color has only moved.
             partition.observe(partition.log.labels().await)?;

@@ -244,7 +244,7 @@ impl Topics {
         if let Some(partition) = topic.shared.open.borrow().get(&index) {
             return Ok(Rc::clone(partition));
         }
-        let log = self.store.client.existing_color(&color_of(&topic.name, index)).await?;
+        let log = self.store.client.existing_color(&color_of(&topic.name, index)).await?.verbatim();
         // The name may have passed to a new topic, whose records must not be served under the old id.
         if log.color() != topic.record.color {
             let current = self.store.send(&topic.name, Control::PeekTopic(topic.name.clone())).await?;

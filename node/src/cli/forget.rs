@@ -40,7 +40,7 @@ pub(crate) struct ForgetArgs {
 
 pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
     let client = args.common.connect().await?;
-    let log = suggest::existing_color(&client, &args.color).await?;
+    let log = suggest::existing_color(&client, &args.color).await?.uncommitted();
     let mut named = args.tags;
     if let Some(file) = &args.file {
         named.extend(Source::open(Some(file))?.tags().await?);

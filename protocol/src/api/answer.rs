@@ -93,14 +93,16 @@ pub enum Answer {
         number: SeqNum,
         /// The record.
         record: Record,
+        /// Whether the member knows that no transaction is open at or before the record.
+        is_committed: bool,
     },
     /// The number names no record, and never will.
     Hole {
         /// The request's id.
         id: RequestId,
     },
-    /// For a read: the number is at or below the trim point. For a subscription: the records from its offset up to and
-    /// including `point` are trimmed, and it continues after `point`.
+    /// For a read: the number is at or below the trim point, of the color or of the reader's tag. For a subscription:
+    /// the records from its offset up to and including `point` are trimmed, and it continues after `point`.
     Trimmed {
         /// The request's id.
         id: RequestId,
@@ -130,6 +132,8 @@ pub enum Answer {
         id: RequestId,
         /// The tail, exclusive: no record has this number or a higher one.
         tail: SeqNum,
+        /// Whether the member knows that no transaction is open below the tail.
+        is_committed: bool,
     },
     /// The color is trimmed up to at least the number asked for.
     TrimDone {
@@ -177,6 +181,8 @@ pub enum Answer {
         records: Block,
         /// Exclusive: every record below this number was delivered, or was never there.
         upto: SeqNum,
+        /// Whether the member knows that no transaction is open below `upto`.
+        is_committed: bool,
     },
     /// A color's statistics on one shard.
     Stats {

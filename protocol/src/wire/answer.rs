@@ -24,13 +24,20 @@ impl Message for Answer {
     /// Large deliveries are split.
     fn encode(answers: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
         put_all(answers, out, |frames, answer| match answer {
-            Self::Delivered { id, records, upto } if delivery::fits(records) => {
-                delivery::put_block(frames, *id, records, *upto)
+            &Self::Delivered { id, ref records, upto, is_committed } => {
+                let envelope = delivery::Envelope { id, is_committed };
+                if delivery::fits(records) {
+                    return delivery::put_block(frames, envelope, records, upto);
+                }
+                deliveries(&records.to_records(), upto)
+                    .try_for_each(|(records, upto)| delivery::put(frames, envelope, records, upto))
             }
-            Self::Delivered { id, records, upto } => put_delivery(frames, *id, &records.to_records(), *upto),
             _ => {
                 let (id, kind) = answer.to_wire();
-                frames.put(&proto::Answer { id, kind: Some(kind), code: code_of(answer).unwrap_or_default().into() })
+                let code = code_of(answer).unwrap_or_default().into();
+                let committed =
+                    matches!(answer, Self::Record { is_committed: true, .. } | Self::Tail { is_committed: true, .. });
+                frames.put(&proto::Answer { id, kind: Some(kind), code, committed })
             }
         })
     }
@@ -61,7 +68,14 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<Answer, WireError> {
     // A code of a later release reads as unspecified.
     let (id, code) = (wire.id, wire.code());
     let kind = wire.kind.ok_or(WireError::Malformed("unknown response type"))?;
-    Ok(match (Answer::from_wire((id, kind))?, code) {
+    let mut answer = Answer::from_wire((id, kind))?;
+    if let Answer::Record { is_committed, .. }
+    | Answer::Tail { is_committed, .. }
+    | Answer::Delivered { is_committed, .. } = &mut answer
+    {
+        *is_committed = wire.committed;
+    }
+    Ok(match (answer, code) {
         (answer, FailureCode::Unspecified) => answer,
         (Answer::Failed { id, why, .. }, code) => Answer::Failed { id, code, why },
         (Answer::AppendRefused { token, member, why }, FailureCode::SessionShared) => {
@@ -70,10 +84,6 @@ fn decode(frame: &Bytes, message: &[u8]) -> Result<Answer, WireError> {
         (Answer::AppendRefused { token, member, .. }, FailureCode::NotStored) => Answer::NotStored { token, member },
         (answer, _) => answer,
     })
-}
-
-fn put_delivery(frames: &mut Frames<'_>, id: u64, records: &[(SeqNum, Record)], upto: SeqNum) -> Result<(), WireError> {
-    deliveries(records, upto).try_for_each(|(records, upto)| delivery::put(frames, id, records, upto))
 }
 
 /// Cuts a delivery into pieces of about [`TARGET_FRAME_BYTES`]; each ends where the next one begins.
@@ -100,6 +110,10 @@ wire! {
     Answer as (u64, Kind), check: check_answer,
     // The module `delivery` encodes deliveries, and `code_of` tells the refusals apart.
     write: Self::Delivered { id, .. } => (*id, Kind::Delivered(proto::Delivered::default())),
+    // The envelope carries `is_committed`.
+    write: Self::Record { id, number, record, .. }
+        => (*id, Kind::Record(proto::NumberedRecord { number: number.to_raw(), record: Wire::to_wire(record) })),
+    write: Self::Tail { id, tail, .. } => (*id, Kind::Tail(tail.to_raw())),
     write: &Self::SessionShared { token, member, why } => Self::AppendRefused { token, member, why }.to_wire(),
     write: &Self::NotStored { token, member }
         => Self::AppendRefused { token, member, why: AppendRefusal::SessionExpired }.to_wire(),
@@ -111,10 +125,16 @@ wire! {
     write: Self::Labels { id, reply } => aux(*id, reply.encode()),
     write: Self::Quota { id, count } => aux(*id, count.to_le_bytes().to_vec()),
     read: (id, Kind::Aux(proto::Aux { value })) => embedded::answers::decode(id, value),
+    read: (id, Kind::Record(proto::NumberedRecord { number, record }))
+        => Self::Record { id, number: SeqNum::from_raw(number), record: Wire::from_wire(record)?, is_committed: false },
+    read: (id, Kind::Tail(tail)) => Self::Tail { id, tail: SeqNum::from_raw(tail), is_committed: false },
     read: (id, Kind::Failed(failure)) => Self::failed(id, Wire::from_wire(failure.kind)?),
     read: (id, Kind::DeliveredBlock(block)) => delivery::decode_block(id, block)?,
     read: (id, Kind::Delivered(proto::Delivered { records, upto }))
-        => delivery::checked(id, Wire::from_wire(records)?, SeqNum::from_raw(upto))?;
+        => {
+            let envelope = delivery::Envelope { id, is_committed: false };
+            delivery::checked(envelope, Wire::from_wire(records)?, SeqNum::from_raw(upto))?
+        };
     Self::Appended(appended) <=> (id, Kind::Appended(appended)), with id = 0;
     Self::AppendRefused { token: Token { shard, session, seq }, member, why }
         <=> (id, Kind::AppendRefused(proto::AppendRefused { shard, session, seq, member, why })), with id = 0;
@@ -124,13 +144,11 @@ wire! {
     Self::Status { id, status } <=> (id, Kind::Status(status));
     Self::Pong { id, holder } <=> (id, Kind::Pong(proto::Pong { holder }));
     Self::SessionOpened { id, session } <=> (id, Kind::SessionOpened(session));
-    Self::Record { id, number, record } <=> (id, Kind::Record(proto::NumberedRecord { number, record }));
     Self::Hole { id } <=> (id, Kind::Hole(proto::Hole {}));
     Self::Trimmed { id, point } <=> (id, Kind::Trimmed(point));
     Self::NotYet { id, tail } <=> (id, Kind::NotYet(tail));
     Self::NothingBefore { id } <=> (id, Kind::NothingBefore(proto::NothingBefore {}));
     Self::Elsewhere { id } <=> (id, Kind::Elsewhere(proto::Elsewhere {}));
-    Self::Tail { id, tail } <=> (id, Kind::Tail(tail));
     Self::TrimDone { id, point } <=> (id, Kind::TrimDone(point));
     Self::Noted { id, commit } <=> (id, Kind::Noted(commit));
     Self::Since { id, number } <=> (id, Kind::Since(number));

@@ -19,6 +19,17 @@ const DELIVERED_KEY: u64 = (DELIVERED as u64) << 3 | 2;
 const BLOCK_KEY: u64 = 40 << 3 | 2;
 const ROW_BYTES: usize = 16;
 
+/// The field `committed` of an `Answer`, and its bytes when it is set.
+const COMMITTED: u32 = 25;
+const COMMITTED_BYTES: &[u8] = &[0xc8, 0x01, 0x01];
+
+/// The fields of an `Answer` around its delivery.
+#[derive(Clone, Copy)]
+pub(super) struct Envelope {
+    pub(super) id: u64,
+    pub(super) is_committed: bool,
+}
+
 const NOT_ASCENDING: &str = "delivered records are not in ascending order below their end";
 
 fn number_len(number: SeqNum) -> usize {
@@ -40,29 +51,31 @@ fn numbered_len((number, record): &(SeqNum, Record)) -> usize {
 /// Puts an `Answer` whose kind has this key, and the `len` bytes that `write` appends.
 fn put_answer(
     frames: &mut Frames<'_>,
-    id: u64,
+    Envelope { id, is_committed }: Envelope,
     key: u64,
     len: usize,
     write: impl FnOnce(&mut BytesMut),
 ) -> Result<(), WireError> {
     let whole = scan::field_varint_len(id) + scan::varint_len(key) + scan::varint_len(len as u64) + len;
-    frames.message(whole, |out| {
+    let committed = if is_committed { COMMITTED_BYTES } else { &[] };
+    frames.message(whole + committed.len(), |out| {
         scan::put_field_varint(out, 1, id);
         scan::put_varint(out, key);
         scan::put_varint(out, len as u64);
         write(out);
+        out.extend_from_slice(committed);
     })
 }
 
 /// Puts one `Answer` that delivers these records.
 pub(super) fn put(
     frames: &mut Frames<'_>,
-    id: u64,
+    envelope: Envelope,
     records: &[(SeqNum, Record)],
     upto: SeqNum,
 ) -> Result<(), WireError> {
     let len = records.iter().map(|it| scan::field_bytes_len(numbered_len(it))).sum::<usize>() + number_len(upto);
-    put_answer(frames, id, DELIVERED_KEY, len, |out| {
+    put_answer(frames, envelope, DELIVERED_KEY, len, |out| {
         for numbered @ (number, record) in records {
             scan::put_field_head(out, 1, numbered_len(numbered));
             put_number(out, 1, *number);
@@ -73,12 +86,15 @@ pub(super) fn put(
     })
 }
 
-/// Decodes the `Answer` in `message` if it consists of exactly an id and a delivery.
+/// Decodes the `Answer` in `message` if it consists of exactly an envelope and a delivery.
 pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<Option<Answer>, WireError> {
     let mut fields = Fields::new(message);
     let Ok(Some((1, Value::Varint(id)))) = fields.next() else { return Ok(None) };
-    let (Ok(Some((DELIVERED, Value::Bytes(delivered)))), Ok(None)) = (fields.next(), fields.next()) else {
-        return Ok(None);
+    let Ok(Some((DELIVERED, Value::Bytes(delivered)))) = fields.next() else { return Ok(None) };
+    let is_committed = match (fields.next(), fields.next()) {
+        (Ok(None), _) => false,
+        (Ok(Some((COMMITTED, Value::Varint(1)))), Ok(None)) => true,
+        _ => return Ok(None),
     };
     let (mut fields, mut records, mut upto) = (Fields::new(delivered), Vec::new(), 0);
     while let Some((field, value)) = fields.next()? {
@@ -91,13 +107,17 @@ pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<Option<Answer>, Wi
             _ => {}
         }
     }
-    checked(id, records, SeqNum::from_raw(upto)).map(Some)
+    checked(Envelope { id, is_committed }, records, SeqNum::from_raw(upto)).map(Some)
 }
 
 /// The delivery of these records, if they are in order.
-pub(super) fn checked(id: u64, records: Vec<(SeqNum, Record)>, upto: SeqNum) -> Result<Answer, WireError> {
+pub(super) fn checked(
+    Envelope { id, is_committed }: Envelope,
+    records: Vec<(SeqNum, Record)>,
+    upto: SeqNum,
+) -> Result<Answer, WireError> {
     ensure(ascend_below(&records, upto), NOT_ASCENDING)?;
-    Ok(Answer::Delivered { id, records: Block::from_iter(records), upto })
+    Ok(Answer::Delivered { id, records: Block::from_iter(records), upto, is_committed })
 }
 
 fn numbered(frame: &Bytes, message: &[u8]) -> Result<(SeqNum, Record), WireError> {
@@ -119,10 +139,15 @@ pub(super) fn fits(block: &Block) -> bool {
 }
 
 /// Puts one `Answer` that delivers this block.
-pub(super) fn put_block(frames: &mut Frames<'_>, id: u64, block: &Block, upto: SeqNum) -> Result<(), WireError> {
+pub(super) fn put_block(
+    frames: &mut Frames<'_>,
+    envelope: Envelope,
+    block: &Block,
+    upto: SeqNum,
+) -> Result<(), WireError> {
     let table_len = ROW_BYTES * block.len();
     let len = scan::field_bytes_len(table_len) + scan::field_bytes_len(block.stored_len()) + number_len(upto);
-    put_answer(frames, id, BLOCK_KEY, len, |out| {
+    put_answer(frames, envelope, BLOCK_KEY, len, |out| {
         scan::put_field_head(out, 1, table_len);
         for (number, record) in block.iter() {
             let row = u128::from(number.to_raw())
@@ -158,5 +183,5 @@ pub(super) fn decode_block(id: u64, wire: proto::DeliveredBlock) -> Result<Answe
     ensure(rest.is_empty() && end == stored_len, "a block's table does not match its records")?;
     let upto = SeqNum::from_raw(wire.upto);
     ensure(records.iter().map(|(number, _)| number).chain([upto]).is_sorted_by(|a, b| a < b), NOT_ASCENDING)?;
-    Ok(Answer::Delivered { id, records, upto })
+    Ok(Answer::Delivered { id, records, upto, is_committed: false })
 }

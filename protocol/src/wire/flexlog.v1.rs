@@ -521,6 +521,9 @@ pub struct Answer {
     /// The cause of `failed`, of `closing`, and of a notice about refused appends.
     #[prost(enumeration = "FailureCode", tag = "24")]
     pub code: i32,
+    /// For a record, a delivery or a tail: no Kafka transaction is open up to there. Without it, ask for `stable`.
+    #[prost(bool, tag = "25")]
+    pub committed: bool,
     #[prost(
         oneof = "answer::Kind",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 40, 60, 70, 71, 61, 80"

@@ -359,13 +359,18 @@ fn answer() -> impl Strategy<Value = Answer> {
             .prop_map(|(id, status)| Answer::Status { id, status: Box::new(status) }),
         (id, any::<bool>()).prop_map(|(id, holder)| Answer::Pong { id, holder }),
         (id, session()).prop_map(|(id, session)| Answer::SessionOpened { id, session }),
-        (id, number(), record()).prop_map(|(id, number, record)| Answer::Record { id, number, record }),
+        (id, number(), record(), any::<bool>()).prop_map(|(id, number, record, is_committed)| Answer::Record {
+            id,
+            number,
+            record,
+            is_committed
+        }),
         id.prop_map(|id| Answer::Hole { id }),
         (id, number()).prop_map(|(id, point)| Answer::Trimmed { id, point }),
         (id, number()).prop_map(|(id, tail)| Answer::NotYet { id, tail }),
         id.prop_map(|id| Answer::NothingBefore { id }),
         id.prop_map(|id| Answer::Elsewhere { id }),
-        (id, number()).prop_map(|(id, tail)| Answer::Tail { id, tail }),
+        (id, number(), any::<bool>()).prop_map(|(id, tail, is_committed)| Answer::Tail { id, tail, is_committed }),
         (id, number()).prop_map(|(id, point)| Answer::TrimDone { id, point }),
         (id, any::<bool>()).prop_map(|(id, commit)| Answer::Noted { id, commit }),
         (id, proptest::option::of(vec(any::<u8>(), 0..50)))
@@ -380,7 +385,7 @@ fn answer() -> impl Strategy<Value = Answer> {
             let upto = SeqNum::from_raw(first + 2 * records.len() as u64);
             let records = records.into_iter().enumerate();
             let records = records.map(|(i, record)| (SeqNum::from_raw(first + 2 * i as u64), record)).collect();
-            Answer::Delivered { id, records, upto }
+            Answer::Delivered { id, records, upto, is_committed: id % 2 == 0 }
         }),
         (id, failure()).prop_map(|(id, why)| Answer::failed(id, why)),
         ".*".prop_map(|reason| Answer::Closing { reason }),
@@ -486,7 +491,11 @@ fn large_appends_and_deliveries_are_split() {
 
     let records: Vec<_> = (0..20).map(|i| (SeqNum::from_raw(10 * i), Record::new(vec![1; 100_000]).unwrap())).collect();
     let upto = SeqNum::from_raw(1000);
-    Answer::encode(&[Answer::Delivered { id: 4, records: records.iter().cloned().collect(), upto }], &mut out).unwrap();
+    Answer::encode(
+        &[Answer::Delivered { id: 4, records: records.iter().cloned().collect(), upto, is_committed: false }],
+        &mut out,
+    )
+    .unwrap();
     let (mut got, mut end) = (Vec::new(), SeqNum::MIN);
     for answer in decode_all::<Answer>(out) {
         let Answer::Delivered { records, upto, .. } = answer else { panic!("{answer:?}") };

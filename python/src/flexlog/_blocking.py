@@ -77,6 +77,11 @@ class Log(_Facade[AsyncLog]):
         self._inner = inner
         self.name = inner.name
 
+    def uncommitted(self) -> Log:
+        return Log(self._inner.uncommitted())
+
+    uncommitted.__doc__ = AsyncLog.uncommitted.__doc__
+
     def committed(self) -> Log:
         return Log(self._inner.committed())
 

@@ -48,12 +48,17 @@ class AsyncLog:
         # The parameters of each request for records or the tail.
         self._isolation: dict[str, str] = {}
 
-    def committed(self) -> "AsyncLog":
-        """This color, for reading only what Kafka's transactions have committed.
+    def uncommitted(self) -> "AsyncLog":
+        """This color, for also reading the records of open Kafka transactions, which may yet be aborted.
 
-        For `read`, `last`, `tail`, `records` and `follow`, it ends before the oldest open transaction, and has no
-        aborted record or abort marker.
+        Otherwise it ends before the oldest of them, for `read`, `last`, `tail`, `records` and `follow`.
         """
+        log = copy.copy(self)
+        log._isolation = {"uncommitted": "true"}
+        return log
+
+    def committed(self) -> "AsyncLog":
+        """This color, for reading only what Kafka's transactions have committed, which is the default."""
         log = copy.copy(self)
         log._isolation = {"committed": "true"}
         return log
@@ -110,7 +115,7 @@ class AsyncLog:
     ) -> list[SeqNum]:
         """Appends up to 4096 records, of 4 MiB together, with consecutive numbers: all of them, or none.
 
-        `tags` and `headers` are added to each record's own. All else is as for `append`.
+        `tags` and `headers` are added to each record's own. A `Record` keeps its time. All else is as for `append`.
         """
         batch = values.batch_to_json(records, headers)
         if not batch:
@@ -169,8 +174,8 @@ class AsyncLog:
         If compaction removes some meanwhile, it continues to their replacements, or raises `Error`.
 
         Args:
-            start: The first number, or a time; by default the first record that is left. From a time, some earlier
-                records may come too.
+            start: The first number, or a time; by default the first record that is left. A time stands for the
+                first record of that time or later.
             upto: The last number.
             tag: Only the records with this tag.
             skip_trimmed: Skip records that were trimmed before they were read, instead of raising `Trimmed`.

@@ -158,6 +158,8 @@ def batch_to_json(records: Iterable[Data | NewRecord | Record], headers: Headers
         if not isinstance(record, NewRecord | Record):
             record = NewRecord(record)
         more: dict[str, object] = {"traceparent": record.traceparent} if record.traceparent else {}
+        if isinstance(record, Record) and record.time:
+            more["time"] = to_time(record.time)
         pairs = to_headers(record.headers) + shared
         more["headers"] = [{"name": name, "value": None if it is None else encoded(it)} for name, it in pairs]
         return {"data": encoded(to_bytes(record.data)), "tags": [encoded(tag) for tag in to_tags(record.tags)], **more}

@@ -109,6 +109,7 @@ impl Replica {
             Body::Note(note) => {
                 if let Note::TrimTag { color, tag, upto, .. } = note {
                     readers.tallies.trim_tag(*color, state.tags.trim_point(*color, tag), *upto);
+                    readers.subscriptions.wake_tag(*color, tag, state);
                 }
                 let is_known = !state.may_repeat_forgotten_commit(note);
                 let (commit, colors) = state.commit_note(note, io);

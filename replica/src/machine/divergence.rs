@@ -5,7 +5,6 @@ use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum};
 use super::Replica;
 use crate::history::{History, Recorder};
 use crate::log::ShardLog;
-use crate::readers::confirmation::Confirmation;
 
 impl Replica {
     /// Restores the leaders of the recovered log, which the store does not record.
@@ -13,9 +12,6 @@ impl Replica {
     pub fn with_history(mut self, history: &History) -> Self {
         for term in history.terms.iter().filter(|term| term.leader != 0) {
             self.state.log.leaders.insert(term.epoch, term.leader);
-        }
-        if history.terms.last().is_some_and(|term| term.last > self.state.log.last().1) {
-            self.readers.confirmation = Confirmation::Needed;
         }
         if let Some(leader) = self.io.seal.newest() {
             self.state.log.note_leader(leader);

@@ -40,6 +40,12 @@ impl Replica {
         self.state.sessions.slot(token).is_some()
     }
 
+    /// Whether this member knows that no Kafka transaction of `color` is open below `tail`.
+    #[must_use]
+    pub fn is_committed_tail(&self, color: Color, tail: SeqNum) -> bool {
+        self.state.is_committed_tail(color, tail)
+    }
+
     /// The colors that have idempotency keys, in no particular order.
     pub fn keyed_colors(&self) -> impl Iterator<Item = Color> {
         self.state.tags.keyed_colors()

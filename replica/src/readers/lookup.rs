@@ -8,7 +8,7 @@ use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::holes::Presence;
 use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Color, Note, SeqNum, ShardId, Tag, limits};
+use flexlog_protocol::{Color, Note, Record, SeqNum, ShardId, Tag, limits};
 
 use super::backpressure::QueuedRead;
 use super::query::{Query, QueryKind, Requested, Verdict};
@@ -176,21 +176,27 @@ impl ReadHandler<'_> {
         self.readers.start_fetch(fetch, ClientFetch::Record { query, number });
     }
 
+    /// The answer with a visible record.
+    fn record(&self, query: &Query, number: SeqNum, record: Record) -> Answer {
+        let is_committed = self.state.is_committed_below(query.color, number.above());
+        Answer::Record { id: query.caller.1, number, record, is_committed }
+    }
+
     /// Handles the result of [`Self::fetch_record`].
     pub(super) fn on_record(&mut self, query: Query, number: SeqNum, records: Records) {
         let state = self.state;
         let color = query.color;
-        let (conn, id) = query.caller;
+        let (conn, _) = query.caller;
         match records.into_iter().find(|(found, _)| *found == number) {
             // It was removed during the read.
             _ if state.colors.holes(color).contains(number) => self.serve(query),
             Some((_, record)) if state.tags.is_removed(color, number, &record) => {
                 self.skip_removed_record(query, number)
             }
-            Some((_, record)) => self.io.answer(conn, Answer::Record { id, number, record }),
+            Some((_, record)) => self.io.answer(conn, self.record(&query, number, record)),
             None => match state.presence(color, number) {
                 Presence::Required => self.io.fail(query.caller, self.not_found(color, number)),
-                Presence::Optional if self.doubts_absence() => self.io.fail(query.caller, self.io.catching_up()),
+                Presence::Optional if self.doubts_absence() => self.io.fail(query.caller, self.unconfirmed()),
                 Presence::Optional => self.skip_removed_record(query, number),
                 Presence::Unsettled if state.colors.get(color).is_some() => self.park(query),
                 Presence::Unsettled | Presence::Hole | Presence::Trimmed => self.serve(query),
@@ -255,17 +261,17 @@ impl ReadHandler<'_> {
                 _ => {}
             }
         }
-        let trim = state.colors.trim_point(color);
-        let horizon = state.trim_horizon(color);
+        let trim = state.trim_point_of(color, query.tag.as_ref());
+        let horizon = state.trim_horizon_of(color, query.tag.as_ref());
         let answer = match (query.kind, found) {
-            (QueryKind::Read(n), Some((number, record))) if number == n => Answer::Record { id, number, record },
+            (QueryKind::Read(n), Some((number, record))) if number == n => self.record(&query, number, record),
             _ if query.starts_at_or_below(trim) => return self.serve(query),
             _ if query.starts_at_or_below(horizon) => return self.park(query),
             (QueryKind::Read(n), None) if state.colors.holes(color).contains(n) => Answer::Hole { id },
             (QueryKind::Next(_), None) => return self.serve(Query { searched_upto: upto, ..query }),
-            (QueryKind::Next(_), Some((number, record))) => Answer::Record { id, number, record },
+            (QueryKind::Next(_), Some((number, record))) => self.record(&query, number, record),
             (QueryKind::Prev(_), Some((number, record))) if Some(number) > horizon => {
-                Answer::Record { id, number, record }
+                self.record(&query, number, record)
             }
             // A later record may have been discarded by an uncommitted trim.
             (QueryKind::Prev(_), _) if horizon > trim => return self.park(query),

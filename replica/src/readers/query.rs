@@ -128,7 +128,8 @@ impl Query {
     /// Evaluates the query against `color`. `first_pending` is its first number that waits for a decision, which no
     /// reader gets or skips.
     fn evaluate(&self, state: &State, color: &ColorState, first_pending: Option<SeqNum>) -> Verdict {
-        let (commit, trim_in_flight) = (state.log.commit(), state.log.uncommitted_trim(self.color));
+        let commit = state.log.commit();
+        let trim_point = || state.trim_point_of(self.color, self.tag.as_ref());
         let stable = first_pending.map_or(color.stable(), |first_pending| color.stable().min(first_pending));
         let id = self.caller.1;
         let tail = match self.tail {
@@ -149,7 +150,7 @@ impl Query {
                 },
             },
             QueryKind::Next(from) => {
-                if let Some(point) = color.trim_point().filter(|point| *point >= from) {
+                if let Some(point) = trim_point().filter(|point| *point >= from) {
                     return Verdict::Answer(Answer::Trimmed { id, point });
                 }
                 let local_verdict = match color {
@@ -158,7 +159,9 @@ impl Query {
                         .filter(|next| *next < stable)
                         .map(Verdict::Fetch),
                     // The store may or may not have applied the trim already.
-                    _ if Some(from) <= trim_in_flight => return Verdict::Wait,
+                    _ if Some(from) <= state.uncommitted_trim_of(self.color, self.tag.as_ref()) => {
+                        return Verdict::Wait;
+                    }
                     // Searching again whenever a number settles would lose the tail that is in flight.
                     _ if tail.is_none() && self.requested == Some(Requested::Tail) => None,
                     _ => {
@@ -183,17 +186,19 @@ impl Query {
                     ColorState::Narrow(state) if self.tag.is_none() => {
                         state.prev_record(upto.min(predecessor(stable))).map(Verdict::Fetch)
                     }
-                    _ if color.trim_point().is_some_and(|point| upto <= point) => None,
+                    _ if trim_point().is_some_and(|point| upto <= point) => None,
                     _ => Some(Verdict::Search { from: SeqNum::MIN, upto: stable.min(upto.above()) }),
                 };
-                local_verdict.unwrap_or(Verdict::Answer(match color.trim_point() {
+                local_verdict.unwrap_or(Verdict::Answer(match trim_point() {
                     Some(point) => Answer::Trimmed { id, point },
                     None => Answer::NothingBefore { id },
                 }))
             }
             QueryKind::Tail => match tail {
                 None => Verdict::NeedTail,
-                Some(tail) => Verdict::Answer(Answer::Tail { id, tail }),
+                Some(tail) => {
+                    Verdict::Answer(Answer::Tail { id, tail, is_committed: state.is_committed_tail(self.color, tail) })
+                }
             },
             // The tail follows every commit that another member may have shown.
             QueryKind::RemovedExtents | QueryKind::ProducerState if tail.is_none() => Verdict::NeedTail,

@@ -301,7 +301,7 @@ impl ReadHandler<'_> {
         }
         let mut records = records.into_iter().filter(|(number, _)| numbers.contains(number));
         match query.sought_time().and_then(|time| records.find(|(_, record)| record.attributes().time >= Some(time))) {
-            Some((number, record)) => self.io.answer(conn, Answer::Record { id, number, record }),
+            Some((number, record)) => self.io.answer(conn, Answer::Record { id, number, record, is_committed: false }),
             None => self.serve(Query { searched_upto: end, ..query }),
         }
     }

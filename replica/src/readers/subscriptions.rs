@@ -72,7 +72,7 @@ impl Subscription {
     }
 
     /// Sends `records`, which are all records below `upto`, and deducts them from the credit.
-    fn send(&mut self, (conn, id): Caller, mut records: Block, upto: SeqNum, io: &mut Io) {
+    fn send(&mut self, (conn, id): Caller, mut records: Block, upto: SeqNum, state: &State, io: &mut Io) {
         if !self.omitted_tags.is_empty() {
             let mut decoded = records.to_records();
             for (_, record) in &mut decoded {
@@ -83,7 +83,8 @@ impl Subscription {
         self.credit -= records.cost() as i64;
         self.next = upto;
         self.announced = upto;
-        io.answer(conn, Answer::Delivered { id, records, upto });
+        let is_committed = state.is_committed_below(self.color, upto);
+        io.answer(conn, Answer::Delivered { id, records, upto, is_committed });
     }
 }
 
@@ -150,13 +151,24 @@ impl Subscriptions {
         }
         for run in state.log.numbered_tags.chunk_by(|one, next| one.0 == next.0) {
             let Some(&(key, end)) = run.iter().max() else { continue };
-            let matching = self.by_tag.range((key, Caller::default())..).take_while(|(other, _)| *other == key);
-            for caller in matching.map(|(_, caller)| *caller).collect::<Vec<_>>() {
+            for caller in self.of_tag(key) {
                 if let Some(subscription) = self.wake(caller, state) {
                     subscription.tag_end = subscription.tag_end.max(end);
                 }
             }
         }
+    }
+
+    /// Wakes the subscriptions of a tag that is being trimmed, so that they report their progress past the trim point.
+    pub(crate) fn wake_tag(&mut self, color: Color, tag: &Tag, state: &State) {
+        for caller in self.of_tag(tag_key(color, tag)) {
+            self.wake(caller, state);
+        }
+    }
+
+    fn of_tag(&self, key: TagKey) -> Vec<Caller> {
+        let matching = self.by_tag.range((key, Caller::default())..).take_while(|(other, _)| *other == key);
+        matching.map(|(_, caller)| *caller).collect()
     }
 
     /// Returns a subscription, which is awake from now on.
@@ -266,7 +278,8 @@ impl ReadHandler<'_> {
             subscription.is_queued = true;
             return self.readers.backpressure.enqueue(conn, QueuedRead::Subscription(id));
         }
-        if let Some(point) = color.trim_point().filter(|point| *point >= subscription.next) {
+        let trim_point = state.trim_point_of(subscription.color, subscription.tag.as_ref());
+        if let Some(point) = trim_point.filter(|point| *point >= subscription.next) {
             let has_missed_nothing =
                 state.tag_ends_below(subscription.color, subscription.tag.as_ref(), subscription.next);
             // As a bound, the number after the trim point may be one that names no record.
@@ -277,8 +290,8 @@ impl ReadHandler<'_> {
             }
         }
         // A subscriber that resumed from a trimmed number would be told that it has missed records.
-        if color.trim_point() >= Some(subscription.announced) {
-            subscription.send(caller, Block::default(), subscription.next, self.io);
+        if trim_point >= Some(subscription.announced) {
+            subscription.send(caller, Block::default(), subscription.next, state, self.io);
         }
         let undecided = state.undecided.first(subscription.color).filter(|(number, ..)| *number < color.stable());
         let upto = undecided.map_or(color.stable(), |(number, ..)| number);
@@ -292,7 +305,11 @@ impl ReadHandler<'_> {
                     color.next_record(subscription.next).filter(|next| *next < upto)
                 }
                 // The commit of the trim wakes it.
-                _ if state.log.will_trim(subscription.color, subscription.next) => return,
+                _ if Some(subscription.next)
+                    <= state.uncommitted_trim_of(subscription.color, subscription.tag.as_ref()) =>
+                {
+                    return;
+                }
                 _ => Some(subscription.next),
             };
             if let Some(first) = first {
@@ -302,10 +319,10 @@ impl ReadHandler<'_> {
                 let read = ClientFetch::Subscription { caller, serial: subscription.serial, upto };
                 return self.readers.start_fetch(fetch, read);
             }
-            subscription.send(caller, Block::default(), upto, self.io);
+            subscription.send(caller, Block::default(), upto, state, self.io);
         }
         if subscription.is_progress_due() {
-            subscription.send(caller, Block::default(), subscription.next, self.io);
+            subscription.send(caller, Block::default(), subscription.next, state, self.io);
         }
         if let Some((number, decision, true)) = undecided
             && subscription.undecided.replace(number) != Some(number)
@@ -328,7 +345,8 @@ impl ReadHandler<'_> {
         let is_search = color.is_wide() || subscription.tag.is_some();
         // After a trim, records may be missing between those that were read. Tell the subscriber of the trim, and read
         // again.
-        if Some(next) <= if is_search { state.trim_horizon(color) } else { state.colors.trim_point(color) } {
+        let tag = subscription.tag.as_ref();
+        if Some(next) <= if is_search { state.trim_horizon_of(color, tag) } else { state.colors.trim_point(color) } {
             return self.feed(caller);
         }
         if records.is_empty() && state.log.will_trim(color, next) {
@@ -337,7 +355,7 @@ impl ReadHandler<'_> {
         }
         if doubts_absence && (is_search || Some(next) <= state.tags.may_lack_upto(color)) {
             self.readers.unsubscribe(caller);
-            return self.io.fail(caller, self.io.catching_up());
+            return self.io.fail(caller, self.unconfirmed());
         }
         let known = state.colors.get(color);
         let mut end = records.last().map_or(upto, SeqNum::above);
@@ -366,11 +384,11 @@ impl ReadHandler<'_> {
         if is_search {
             subscription.next = end;
             if subscription.tag.is_none() || !records.is_empty() || subscription.is_progress_due() {
-                subscription.send(caller, records, end, self.io);
+                subscription.send(caller, records, end, state, self.io);
             }
         } else if has_read || has_record_from(next) {
             // If only holes follow, the delivery covers the whole requested range.
-            subscription.send(caller, records, if has_record_from(end) { end } else { upto }, self.io);
+            subscription.send(caller, records, if has_record_from(end) { end } else { upto }, state, self.io);
         }
         self.feed(caller);
     }

@@ -147,7 +147,10 @@ fn a_subscription_reports_a_pending_record_after_holes() {
     let outputs =
         harness.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: SeqNum::MIN, credit: 1 << 20 });
     let pending = answer(Answer::Pending { id: 8, number: n(1, 2), decision: remote_decision(session) });
-    assert_eq!(outputs, [answer(Answer::Delivered { id: 8, records: Default::default(), upto: n(1, 2) }), pending]);
+    assert_eq!(
+        outputs,
+        [answer(Answer::Delivered { id: 8, records: Default::default(), upto: n(1, 2), is_committed: true }), pending]
+    );
 }
 
 #[test]

@@ -44,30 +44,27 @@ fn a_read_of_a_snapshot_repairs_a_missing_record() {
 }
 
 #[test]
-fn a_restarted_member_searches_only_once_a_leader_could_have_found_its_log_short() {
-    for has_lost_its_end in [false, true] {
-        let (mut harness, session) = Harness::serving();
-        subscriptions::number_tagged(&mut harness, session, 0, "t");
-        harness.commit_all();
-        harness.step(Input::CheckpointWanted);
-        harness.commit(Body::CloseSession(session));
-        let history = harness.replica.history();
-        if has_lost_its_end {
-            harness.entries.pop();
+fn a_restarted_member_fails_searches_until_a_leader_has_checked_its_log() {
+    let (mut harness, session) = Harness::serving();
+    subscriptions::number_tagged(&mut harness, session, 0, "t");
+    harness.commit_all();
+    harness.step(Input::CheckpointWanted);
+    let mut harness = harness.restart();
+    let search = Request::ReadNext { id: 9, color: COLOR, tag: tag("t"), from: n(1, 0), wait_micros: 0 };
+    let subscribe = Request::Subscribe { id: 10, color: COLOR, tag: tag("t"), from: n(1, 0), credit: 1 << 20 };
+    for seconds in [0, 5, 86_400] {
+        harness.now = Time(seconds * SECOND);
+        for request in [&search, &subscribe] {
+            harness.ask(request.clone());
+            let outputs = harness.fetch();
+            let [Output::Answer { answer: Answer::Failed { why: Failure::NotReady(why), .. }, .. }] = &outputs[..]
+            else {
+                panic!("{outputs:?}")
+            };
+            assert!(why.contains("no leader"), "{why}");
         }
-        let mut harness = harness.restart();
-        harness.replica = harness.replica.with_history(&history);
-        let mut finds_at = |seconds| {
-            harness.now = Time(seconds * SECOND);
-            harness.ask(Request::ReadNext {
-                id: 9,
-                color: COLOR,
-                tag: Tag::new("t").ok(),
-                from: n(1, 0),
-                wait_micros: 0,
-            });
-            conditions::numbers(&harness.fetch()) == [n(1, 0)]
-        };
-        assert_eq!([finds_at(0), finds_at(5)], [false, !has_lost_its_end]);
     }
+    // A record that exists raises no doubt.
+    harness.ask(Request::Read { id: 11, color: COLOR, number: n(1, 0), wait_micros: 0 });
+    assert_eq!(conditions::numbers(&harness.fetch()), [n(1, 0)]);
 }

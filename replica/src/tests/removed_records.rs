@@ -56,7 +56,10 @@ fn readers_reach_the_tail_if_only_removed_records_follow() {
         let asked = next(&mut harness, n(1, 29));
         assert_eq!(harness.tail(&asked, n(1, 30)), [answer(Answer::NotYet { id: 9, tail: n(1, 30) })]);
         harness.ask(Request::Subscribe { id: 8, color: COLOR, tag: None, from: n(1, 29), credit: 1 << 20 });
-        assert_eq!(harness.fetch(), [answer(Answer::Delivered { id: 8, records: Default::default(), upto: n(1, 30) })]);
+        assert_eq!(
+            harness.fetch(),
+            [answer(Answer::Delivered { id: 8, records: Default::default(), upto: n(1, 30), is_committed: true })]
+        );
     }
 }
 

@@ -49,7 +49,10 @@ fn damaged_reply(copy: u64) -> PeerMessage {
 
 fn assert_has_record(outputs: &[Output], counter: u32, payload: &str) {
     let record = Record::new(payload.to_owned()).unwrap();
-    assert!(outputs.contains(&answer(Answer::Record { id: 9, number: n(1, counter), record })), "{outputs:?}");
+    assert!(
+        outputs.contains(&answer(Answer::Record { id: 9, number: n(1, counter), record, is_committed: true })),
+        "{outputs:?}"
+    );
 }
 
 #[test]

@@ -107,7 +107,7 @@ fn many_idle_subscribers_get_progress_on_a_timer() {
     let mut skip = |first| harness.commit(Body::Hole { color: COLOR, first: n(1, first), count: 5000 }).len();
     assert_eq!([skip(1), skip(5001), skip(10_001)], [32, 0, 0]);
     harness.now = harness.replica.next_deadline().unwrap();
-    let answer = Answer::Delivered { id: 1, records: Default::default(), upto: n(1, 15_001) };
+    let answer = Answer::Delivered { id: 1, records: Default::default(), upto: n(1, 15_001), is_committed: true };
     let expected: Vec<_> = (100..132).map(|conn| Output::Answer { to: ConnId(conn), answer: answer.clone() }).collect();
     assert_eq!(harness.step(Input::Tick), expected);
     assert_eq!((harness.replica.next_deadline(), harness.fetches.len()), (None, 0));
@@ -120,7 +120,10 @@ fn an_idle_subscriber_of_a_wide_color_gets_each_stable_mark() {
     harness.ask(Request::Subscribe { id: 1, color, tag: tag("a"), from: n(1, 0), credit: 1 << 20 });
     for upto in [n(1, 1), n(1, 2)] {
         let outputs = harness.leader(ToMember::Stable { upto: vec![(color, upto)], commit: Lsn(harness.lsn) });
-        assert_eq!(outputs, [answer(Answer::Delivered { id: 1, records: Default::default(), upto })]);
+        assert_eq!(
+            outputs,
+            [answer(Answer::Delivered { id: 1, records: Default::default(), upto, is_committed: true })]
+        );
     }
 }
 
@@ -156,4 +159,81 @@ fn a_search_by_tag_ends_at_the_last_number_of_the_tag() {
     }
     harness.write(Body::Note(Note::TrimTag { color: COLOR, tag: tag("rare").unwrap(), upto: n(1, 1), forget: true }));
     assert_eq!(searched_upto(&mut harness, prev("rare")), Some(n(1, 2)), "the trim may never commit");
+}
+
+fn trim_tag(name: &str, upto: SeqNum) -> Body {
+    Body::Note(Note::TrimTag { color: COLOR, tag: tag(name).unwrap(), upto, forget: false })
+}
+
+/// All answers to a request, including those after its reads of the store.
+fn answers_to(harness: &mut Harness, request: Request) -> Vec<Output> {
+    let mut outputs = harness.ask(request);
+    outputs.extend(harness.fetch());
+    outputs.retain(|output| matches!(output, Output::Answer { .. }));
+    outputs
+}
+
+#[test]
+fn every_reader_of_a_tag_is_told_of_its_trim_point() {
+    let (mut harness, session) = Harness::serving();
+    for (counter, name) in (0..).zip(["a", "a", "b", "a"]) {
+        number_tagged(&mut harness, session, counter, name);
+    }
+    harness.commit_all();
+    harness.commit(trim_tag("a", n(1, 1)));
+    let trimmed = [answer(Answer::Trimmed { id: 9, point: n(1, 1) })];
+    let next = |name, from| Request::ReadNext { id: 9, color: COLOR, tag: tag(name), from, wait_micros: 0 };
+    for from in [SeqNum::MIN, n(1, 1)] {
+        assert_eq!(answers_to(&mut harness, next("a", from)), trimmed);
+    }
+    for upto in [n(1, 0), n(1, 2)] {
+        let previous = Request::ReadPrev { id: 9, color: COLOR, tag: tag("a"), upto, wait_micros: 0 };
+        assert_eq!(answers_to(&mut harness, previous), trimmed);
+    }
+    assert_eq!(conditions::numbers(&answers_to(&mut harness, next("a", n(1, 2)))), [n(1, 3)]);
+    assert_eq!(conditions::numbers(&answers_to(&mut harness, next("b", SeqNum::MIN))), [n(1, 2)]);
+
+    let subscribe = Request::Subscribe { id: 9, color: COLOR, tag: tag("a"), from: n(1, 1), credit: 1 << 20 };
+    let outputs = answers_to(&mut harness, subscribe);
+    assert_eq!((&outputs[..1], conditions::numbers(&outputs)), (&trimmed[..], vec![n(1, 3)]));
+}
+
+#[test]
+fn a_subscriber_that_has_all_records_of_its_tag_only_passes_the_trim_point() {
+    let (mut harness, session) = with_idle_subscribers(1);
+    number_tagged(&mut harness, session, 1, "0");
+    harness.commit_all();
+    assert_eq!(delivered(harness.fetch()), [n(1, 1)]);
+    harness.settle(session, 3, "other", n(1, 2));
+    let mut outputs = harness.commit(trim_tag("0", n(1, 2)));
+    outputs.retain(|output| matches!(output, Output::Answer { .. }));
+    let answer = Answer::Delivered { id: 1, records: Default::default(), upto: n(1, 3), is_committed: true };
+    assert_eq!(outputs, [Output::Answer { to: ConnId(100), answer }]);
+}
+
+#[test]
+fn only_records_before_an_open_transaction_are_marked_as_committed() {
+    let (mut harness, session) = Harness::serving();
+    for (counter, name) in (0..).zip(["plain", "kafka.open:7", "plain"]) {
+        number_tagged(&mut harness, session, counter, name);
+    }
+    harness.commit_all();
+    for (counter, expected) in [(0, true), (1, false), (2, false)] {
+        let read = Request::Read { id: 9, color: COLOR, number: n(1, counter), wait_micros: 0 };
+        let outputs = answers_to(&mut harness, read);
+        let [Output::Answer { answer: Answer::Record { is_committed, .. }, .. }] = outputs[..] else { panic!() };
+        assert_eq!(is_committed, expected, "{counter}");
+    }
+    let outputs = answers_to(&mut harness, subscribe(1, n(1, 0)));
+    assert!(matches!(outputs[..], [Output::Answer { answer: Answer::Delivered { is_committed: false, .. }, .. }]));
+    assert!(!harness.replica.is_committed_tail(COLOR, n(1, 3)));
+}
+
+#[test]
+fn a_tail_is_committed_only_if_the_log_has_all_of_it_and_no_hold() {
+    let (mut harness, session) = Harness::serving();
+    number_tagged(&mut harness, session, 0, "plain");
+    assert_eq!([1, 2].map(|tail| harness.replica.is_committed_tail(COLOR, n(1, tail))), [true, false]);
+    number_tagged(&mut harness, session, 1, "kafka.open:7");
+    assert!(!harness.replica.is_committed_tail(COLOR, n(1, 2)), "the hold's entry is not committed yet");
 }

@@ -122,7 +122,7 @@ fn a_snapshot_skips_only_the_damaged_records_that_were_removed_before_it() {
     assert!(snapshot(&mut harness, 1, false));
     harness.commit(remove(1));
 
-    let skipped = |upto| Answer::Delivered { id: 5, records: Default::default(), upto };
+    let skipped = |upto| Answer::Delivered { id: 5, records: Default::default(), upto, is_committed: false };
     let mut read = |counter| {
         ask(&mut harness, Ask::Records { id: 1, color: COLOR, from: n(1, counter), upto: n(1, 4) });
         harness.fetch()

@@ -463,7 +463,7 @@ impl World {
         let id = match &answer {
             Answer::Record { id, .. } | Answer::Trimmed { id, .. } | Answer::NotYet { id, .. } => *id,
             Answer::Hole { id } | Answer::NothingBefore { id } | Answer::Elsewhere { id } => *id,
-            Answer::Delivered { id, records, upto } => {
+            Answer::Delivered { id, records, upto, .. } => {
                 assert_eq!(*id, SUBSCRIPTION);
                 assert!(*upto <= stable, "{upto} is not settled");
                 records.to_records().iter().for_each(|(n, record)| is_own(*n, record));

@@ -109,8 +109,13 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
 
 pub fn answer_seeds() -> Vec<Vec<u8>> {
     let records = numbered_records().into_iter().collect();
-    let mut answers = vec![Answer::Delivered { id: 1, records, upto: SeqNum::MAX }];
-    answers.extend(numbered_records().into_iter().map(|(number, record)| Answer::Record { id: 1, number, record }));
+    let mut answers = vec![Answer::Delivered { id: 1, records, upto: SeqNum::MAX, is_committed: true }];
+    answers.extend(numbered_records().into_iter().map(|(number, record)| Answer::Record {
+        id: 1,
+        number,
+        record,
+        is_committed: true,
+    }));
     frame_seeds(&answers)
 }
 

@@ -165,7 +165,7 @@ impl Application {
     fn takes(&mut self, delivery: Delivery, history: &mut History) -> Checked {
         let Some((id, color, next)) = &mut self.follows else { return Ok(()) };
         match delivery {
-            Delivery::Records { records, upto } => {
+            Delivery::Records { records, upto, .. } => {
                 let records = records.to_records();
                 for (number, record) in &records {
                     readers::shown(history, *color, None, *number, record)?;

@@ -241,6 +241,8 @@ pub enum Bug {
     StableOmitsHold,
     /// It is not told of records that were removed before the release.
     StableOmitsRemovals,
+    /// See [`ReplicaBug::TagTrimNotReported`].
+    TagTrimNotReported,
 }
 
 impl Bug {
@@ -364,6 +366,7 @@ impl Bug {
             Some(Self::RepairedDamageReturns) => plant(Some(StoreBug::RepairedDamageReturns)),
             Some(Self::PullsOvertake) => plant(Some(ReplicaBug::PullsOvertake)),
             Some(Self::DonorPinsNothing) => plant(Some(ReplicaBug::DonorPinsNothing)),
+            Some(Self::TagTrimNotReported) => plant(Some(ReplicaBug::TagTrimNotReported)),
             _ => plant(bug.filter(|bug| *bug == Self::RestartForgetsCommit)),
         }
     }

@@ -2,7 +2,7 @@
 //! committed entries in their order, looks at each condition when its append is numbered, and keeps everything in maps.
 //! What members say is compared with it (I7, I8).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flexlog_protocol::transfer::TagState;
 use flexlog_protocol::{
@@ -31,6 +31,8 @@ pub(crate) struct Model {
     lasts: BTreeMap<(Color, Tag), SeqNum>,
     /// Up to here records are gone under a tag.
     trims: BTreeMap<(Color, Tag), SeqNum>,
+    /// Every point up to which a tag was trimmed.
+    trim_points: BTreeSet<(Color, Tag, SeqNum)>,
     /// The highest bound with which the release of a tag was requested.
     releasable: BTreeMap<(Color, Tag), SeqNum>,
     /// What became of appends that have a condition.
@@ -164,6 +166,12 @@ impl Model {
         }
         let point = self.trims.entry((color, tag.clone())).or_insert(upto);
         *point = upto.max(*point);
+        self.trim_points.insert((color, tag.clone(), upto));
+    }
+
+    /// Whether a committed entry has trimmed the tag up to exactly this point.
+    pub(crate) fn was_trimmed_to(&self, color: Color, tag: &Tag, point: SeqNum) -> bool {
+        self.trim_points.contains(&(color, tag.clone(), point))
     }
 
     /// Whether a record may be shown under a tag, or, without one, under any of its own: one that is gone under all of

@@ -81,7 +81,7 @@ impl World {
         match *request {
             Request::Read { id, color, number, .. } if self.is_bug(Bug::UncommittedRead) => {
                 let record = read_one(self.member(at)?.store(), color, number).ok()??;
-                Some(Answer::Record { id, number, record })
+                Some(Answer::Record { id, number, record, is_committed: false })
             }
             Request::OpenSession { id, nonce, .. } if self.is_bug(Bug::SessionToldEarly) => {
                 let mut log = self.history.ledgers[at].log.iter();
@@ -93,19 +93,24 @@ impl World {
                 let (store, stable, mut found) = (self.member(at)?.store(), self.stable(at, color), Vec::new());
                 store.read_through(Query::new(color, from..stable).with_tag(Some(tag)).limit(1, 1), &mut found).ok()?;
                 let (number, record) = found.into_iter().next()?;
-                Some(Answer::Record { id, number, record })
+                Some(Answer::Record { id, number, record, is_committed: false })
             }
             Request::ReadNext { id, color, tag: None, from, .. } if self.is_bug(Bug::PassesWhatWaits) => {
                 let (truth, stable) = (self.history.colors.get(&color)?, self.stable(at, color));
                 let number = truth.records.range(from..).next().map(|(number, _)| *number).filter(|n| *n < stable)?;
                 let record = self.history.record(color, number)?.clone();
-                (!truth.is_trimmed(self.history.home(at), from)).then_some(Answer::Record { id, number, record })
+                (!truth.is_trimmed(self.history.home(at), from)).then_some(Answer::Record {
+                    id,
+                    number,
+                    record,
+                    is_committed: false,
+                })
             }
             Request::Note { id, note: Note::Decide { commit, .. }, .. } if self.is_bug(Bug::DecidedAsWished) => {
                 Some(Answer::Noted { id, commit })
             }
             Request::Tail { id, color } if self.is_bug(Bug::LocalTail) => {
-                Some(Answer::Tail { id, tail: self.stable(at, color) })
+                Some(Answer::Tail { id, tail: self.stable(at, color), is_committed: false })
             }
             _ => None,
         }

@@ -406,6 +406,7 @@ pub(crate) fn shown(
 fn all(history: &mut History, scope: &Scope, range: Range<SeqNum>, numbers: &[SeqNum], asked: u64) -> Checked {
     i08::passes(history, scope, &range, numbers, u64::MAX)?;
     i06::told_all(history, scope, &range, numbers)?;
+    i06::told_no_trim(history, scope, &range, numbers)?;
     if !scope.color.is_wide() && scope.tag.is_none() {
         let named = |number: &SeqNum| Some((number.to_raw(), history.name(scope.color, *number)?));
         let (from, upto, records) =
@@ -442,7 +443,7 @@ impl Asked {
                 i06::told_hole(history, color, n)
             }
             (Question::Read(n) | Question::Next(n), Answer::Trimmed { point, .. }) if n <= point => {
-                i06::told_trimmed(history, color, point)
+                i06::told_trim_point(history, scope, point)
             }
             (Question::Next(from), Answer::Record { number, record, .. }) if number >= from => {
                 shown(history, color, tag, number, &record)?;
@@ -467,15 +468,23 @@ impl Asked {
             }
             (Question::Next(from), Answer::NotYet { tail, .. }) => {
                 self.tail(tail, history)?;
-                if self.patient { self.none(from..tail, history) } else { Ok(()) }
+                if !self.patient {
+                    return Ok(());
+                }
+                i06::told_no_trim(history, scope, &(from..tail), &[])?;
+                self.none(from..tail, history)
             }
             (Question::Prev(upto), Answer::Record { number, record, .. }) if number <= upto => {
                 shown(history, color, tag, number, &record)?;
                 self.none(number.above()..upto.above(), history)
             }
-            (Question::Prev(upto), Answer::NothingBefore { .. }) => self.none(SeqNum::MIN..upto.above(), history),
+            (Question::Prev(upto), Answer::NothingBefore { .. }) => {
+                // Later records may have been appended and trimmed while the answer was in flight.
+                i06::told_no_trim(history, scope, &(SeqNum::MIN..upto.above().min(self.floor)), &[])?;
+                self.none(SeqNum::MIN..upto.above(), history)
+            }
             (Question::Prev(upto), Answer::Trimmed { point, .. }) => {
-                i06::told_trimmed(history, color, point)?;
+                i06::told_trim_point(history, scope, point)?;
                 self.none(SeqNum::MIN..upto.above(), history)
             }
             (Question::Seek(time), Answer::Record { number, record, .. }) => {
@@ -510,7 +519,7 @@ impl Subscription {
     fn take(&mut self, answer: Answer, history: &mut History) -> Checked {
         match answer {
             Answer::Trimmed { point, .. } => {
-                i06::told_trimmed(history, self.scope.color, point)?;
+                i06::told_trim_point(history, &self.scope, point)?;
                 self.next = self.next.max(point.above());
                 Ok(())
             }

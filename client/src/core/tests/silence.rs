@@ -45,7 +45,12 @@ fn a_subscription_resumes_elsewhere_when_its_node_is_silent() {
     subscribe(&mut bench);
     let (first, id, from) = subscribed(&mut bench, nodes).unwrap();
     assert_eq!(from, number(0));
-    let answer = Answer::Delivered { id, records: [(number(3), record("r"))].into_iter().collect(), upto: number(4) };
+    let answer = Answer::Delivered {
+        id,
+        records: [(number(3), record("r"))].into_iter().collect(),
+        upto: number(4),
+        is_committed: true,
+    };
     bench.core.answer(bench.now, first, answer);
     // A moment longer: it has the opening of a session to answer, too.
     assert_eq!(listen(&mut bench, first, 6), (vec![1], vec![6]));
@@ -75,7 +80,7 @@ fn a_subscription_leaves_a_member_that_answers_but_delivers_nothing() {
                     }
                     Request::Tail { id, .. } => {
                         asked.push(node);
-                        Answer::Tail { id, tail: number(7) }
+                        Answer::Tail { id, tail: number(7), is_committed: true }
                     }
                     Request::Unsubscribe { .. } => {
                         assert_eq!(node, first);
@@ -150,7 +155,7 @@ fn deliver(bench: &mut Bench, node: NodeId, id: RequestId, counter: u32) -> usiz
     bench.core.answer(
         bench.now,
         node,
-        Answer::Delivered { id, records: records.into_iter().collect(), upto: number(counter + 1) },
+        Answer::Delivered { id, records: records.into_iter().collect(), upto: number(counter + 1), is_committed: true },
     );
     std::mem::take(&mut bench.core.outcomes.deliveries).len()
 }
@@ -255,7 +260,7 @@ fn no_subscription_moves_to_a_member_that_is_at_its_limit() {
                     Request::Ping { id } => bench.core.answer(bench.now, node, Answer::Pong { id, holder: false }),
                     Request::Tail { id, .. } => {
                         probes += 1;
-                        bench.core.answer(bench.now, node, Answer::Tail { id, tail: number(9) });
+                        bench.core.answer(bench.now, node, Answer::Tail { id, tail: number(9), is_committed: true });
                     }
                     _ => {}
                 }

@@ -232,12 +232,13 @@ fn parts_of_a_subscription_are_merged_and_credited_separately() {
         id,
         records: [(number(at), Record::new(vec![0; 700_000]).unwrap())].into_iter().collect(),
         upto: number(upto),
+        is_committed: true,
     };
     bench.core.answer(bench.now, HOME, large(*a, 1, 5));
     assert!(bench.outcomes().deliveries.is_empty(), "the other may have 0");
     bench.core.answer(bench.now, HOME, large(*b, 0, 2));
     let got = bench.outcomes().deliveries;
-    let [(5, Delivery::Records { records, upto })] = got.as_slice() else { panic!("{got:?}") };
+    let [(5, Delivery::Records { records, upto, .. })] = got.as_slice() else { panic!("{got:?}") };
     assert_eq!((records.iter().map(|(n, _)| n.counter()).collect::<Vec<_>>(), *upto), (vec![0, 1], number(2)));
     bench.core.consumed(name, 700_032);
     assert_eq!(bench.send(), [Request::Credit { id: *b, bytes: 700_032 }], "0 came from there");

@@ -78,7 +78,10 @@ pub(super) async fn follow(client: &Client, mut colors: Vec<Followed>, output: &
             color.stream.print(output, event)?;
         } else if let Event::Progress { upto } = event {
             // Otherwise the cursor of a quiet tag would fall below the trim point.
-            color.next = color.next.max(upto);
+            if upto > color.next {
+                color.next = upto;
+                color.stream.has_position.set(true);
+            }
         }
     }
 }

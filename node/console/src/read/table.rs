@@ -47,7 +47,7 @@ pub(super) async fn print(
     let mut baseline = Baseline::take(log).await?;
     if let Some(baseline) = &baseline {
         // Statistics count open transactions, which the read must not wait for. Compaction never passes those.
-        let readable = if stream.is_committed { log.tail().await? } else { SeqNum::MAX };
+        let readable = if stream.mode.uncommitted { SeqNum::MAX } else { log.tail().await? };
         span.end = span.end.max(end_of(&baseline.stats).min(readable));
     }
     // The shards of a wide color count at different moments, so prefer another round.

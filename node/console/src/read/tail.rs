@@ -7,7 +7,7 @@ use flexlog_protocol::{SeqNum, Tag};
 
 use super::follow::{Followed, follow};
 use super::last::Last;
-use super::{Span, Start, Stream, table};
+use super::{Mode, Span, Start, Stream, is_position, table};
 use crate::moment::{self, Moment};
 use crate::output::{Output, Shape};
 use crate::{Common, Running, Stop, amount, note, tags};
@@ -24,8 +24,8 @@ pub struct TailArgs {
     colors: Vec<String>,
     #[command(flatten)]
     start: Start,
-    /// Start at this time: 10m (ago), 2026-01-31 12:00 (local time), 2026-01-31T12:00:00Z, or seconds since 1970.
-    /// Records up to a tenth older may be included.
+    /// Start at the first record of this time or later: 10m (ago), 2026-01-31 12:00 (local time),
+    /// 2026-01-31T12:00:00Z, or seconds since 1970.
     #[arg(long, value_name = "TIME", value_parser = moment::past, conflicts_with_all = ["from", "after", "last", "now"])]
     since: Option<Moment>,
     /// Print only new records, until interrupted.
@@ -42,10 +42,8 @@ pub struct TailArgs {
     /// Print only records with this tag.
     #[arg(long, value_name = "TAG", value_parser = tags::known)]
     tag: Option<Tag>,
-    /// Print only what Kafka's transactions have committed: no aborted record, and none from the oldest open
-    /// transaction on.
-    #[arg(long)]
-    committed: bool,
+    #[command(flatten)]
+    mode: Mode,
     /// Keep printing new records until interrupted.
     #[arg(long, short)]
     follow: bool,
@@ -78,7 +76,10 @@ impl TailArgs {
             stream.log.check_position(saved).await?;
         }
         let last = self.last.or(self.cursor.is_none().then_some(LAST));
-        let from = match (self.start.number().or(saved), &self.since, last) {
+        // A time may lie before the trim point of a tag, and then stands for the first record that is left.
+        let given = self.start.number().or(saved);
+        stream.has_position.set(given.map_or(self.now || (self.since.is_none() && last.is_some()), is_position));
+        let from = match (given, &self.since, last) {
             (Some(from), ..) => from,
             (None, Some(since), _) => stream.log.since(since.time).await?,
             (None, None, _) if self.now => tail,
@@ -126,7 +127,7 @@ async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
     // Fail on a wrong name before printing anything.
     let mut streams: Vec<Stream> = Vec::new();
     for color in &args.colors {
-        let stream = Stream::open(client, color, args.tag.clone(), args.committed, streams.len()).await?;
+        let stream = Stream::open(client, color, args.tag.clone(), args.mode, streams.len()).await?;
         if streams.iter().all(|other| other.log.name() != stream.log.name()) {
             streams.push(stream);
         }

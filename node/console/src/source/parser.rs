@@ -15,7 +15,6 @@ use crate::printed::Printed;
 /// The longest line of JSON: a record of the largest size with all its tags, where an escape takes six bytes.
 const MAX_JSON_BYTES: usize = 7 * MAX_RECORD_BYTES;
 const KEEP_BYTES: &str = "--input bytes keeps every byte, and --input text converts without this note";
-const KEEP_LINES: &str = "--input text appends the lines themselves, and --input json omits this note";
 
 /// The values of `--input`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -30,12 +29,9 @@ pub(crate) enum LineFormat {
 
 pub(super) struct Parser {
     form: Form,
-    /// `None` until the start of the input has decided between text and JSON.
-    format: Option<LineFormat>,
+    format: LineFormat,
     /// Whether the first lines all end with CRLF. Otherwise a CR is part of the record.
     ends_with_crlf: Option<bool>,
-    /// All lines so far were blank or comments.
-    is_in_preamble: bool,
     additions: Additions,
     /// The number of the last line read, from 1.
     line: u64,
@@ -46,34 +42,29 @@ pub(super) struct Parser {
 impl Parser {
     pub(super) fn new(form: Form, additions: Additions) -> Self {
         let format = match form {
-            Form::Whole => Some(LineFormat::Bytes),
-            Form::Lines(format) => Some(format),
-            Form::Detected { may_be_json } => (!may_be_json).then_some(LineFormat::Text),
+            Form::Whole => LineFormat::Bytes,
+            Form::Lines(format) => format,
+            Form::Default => LineFormat::Text,
         };
-        Self { form, format, ends_with_crlf: None, is_in_preamble: true, additions, line: 0, noted: Vec::new() }
+        Self { form, format, ends_with_crlf: None, additions, line: 0, noted: Vec::new() }
     }
 
     pub(super) fn keeps_bytes(&self) -> bool {
-        self.format == Some(LineFormat::Bytes)
+        self.format == LineFormat::Bytes
     }
 
     /// Looks at the first bytes of a text. `conversion` is what decoding has changed.
     pub(super) fn detect(&mut self, start: &[u8], conversion: Option<&'static str>) {
         if let Some(conversion) = conversion {
-            self.note_conversion(conversion, KEEP_BYTES);
+            self.note_conversion(conversion);
         }
-        let lines = || start.split_inclusive(|byte| *byte == b'\n');
-        let mut complete = lines().filter(|line| line.ends_with(b"\n")).peekable();
+        let mut complete = start.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")).peekable();
         self.ends_with_crlf = complete.peek().is_some().then(|| complete.all(|line| line.ends_with(b"\r\n")));
-        if self.format.is_none() && lines().find(|line| !is_blank_or_comment(line)).and_then(Printed::read).is_some() {
-            self.format = Some(LineFormat::Json);
-        }
     }
 
     /// Reads a line, and adds its record, if it has one, to `batch`. Returns `false` at the end of the input.
     pub(super) fn read(&mut self, input: &mut impl BufRead, batch: &mut Vec<Item>) -> Result<bool, Fault> {
-        let limit =
-            if matches!(self.format, None | Some(LineFormat::Json)) { MAX_JSON_BYTES } else { MAX_RECORD_BYTES };
+        let limit = if self.format == LineFormat::Json { MAX_JSON_BYTES } else { MAX_RECORD_BYTES };
         let mut bytes = Vec::new();
         // Two more for CRLF, so that an oversized line is recognized.
         let read = input.take(limit as u64 + 2).read_until(b'\n', &mut bytes).map_err(Fault::Read)?;
@@ -82,9 +73,7 @@ impl Parser {
         }
         self.line += 1;
         self.strip_line_ending(&mut bytes);
-        let format =
-            *self.format.get_or_insert_with(|| Printed::read(&bytes).map_or(LineFormat::Text, |_| LineFormat::Json));
-        let parsed = match format {
+        let parsed = match self.format {
             LineFormat::Json => self.parse_json(&bytes),
             _ if self.additions.keys.as_ref().is_some_and(|keys| keys.is_blank(&bytes, self.keeps_bytes())) => {
                 self.note_line("is blank, and so has no key: blank lines are skipped");
@@ -109,44 +98,30 @@ impl Parser {
             }
         } else if *self.ends_with_crlf.get_or_insert(bytes.ends_with(b"\r")) {
             bytes.pop_if(|last| *last == b'\r');
-            self.note_conversion("the CR of each CRLF is dropped", KEEP_BYTES);
+            self.note_conversion("the CR of each CRLF is dropped");
         } else if bytes.ends_with(b"\r") {
             self.note_line("ends with CRLF, and others with LF: its CR stays in the record");
         }
     }
 
     fn parse_text(&mut self, bytes: Vec<u8>) -> Result<Record, String> {
-        if self.form == (Form::Detected { may_be_json: true }) {
-            // A pipe delivered the preamble alone, so it was taken for text.
-            if self.is_in_preamble && Printed::read(&bytes).is_some() {
-                return Err(
-                    "it is what `read --json` prints, but the lines before it were not: choose --input json or \
-                            --input text"
-                        .to_owned(),
-                );
-            }
-            self.is_in_preamble &= is_blank_or_comment(&bytes);
-            if bytes.windows(9).any(|part| part == b"\"payload\"") {
-                self.note_line(
-                    "looks like what `read --json` prints, but there each record is one line (`jq -c` keeps it so): the \
-                     lines are appended as they are, which --input json would refuse",
-                );
-            }
+        if self.line == 1 && self.form == Form::Default && Printed::read(&bytes).is_ok() {
+            self.note_line(
+                "is what `read --json` prints: --input json appends its record instead, and --input text omits this note",
+            );
         }
         self.additions.record(bytes, &[], None)
     }
 
     /// The line's record, and the color that it names.
-    fn parse_json(&mut self, bytes: &[u8]) -> Result<Option<(Record, Option<String>)>, String> {
-        self.note_conversion("the input is what `read --json` prints, so its records are appended", KEEP_LINES);
+    fn parse_json(&self, bytes: &[u8]) -> Result<Option<(Record, Option<String>)>, String> {
         if is_blank_or_comment(bytes) {
-            self.note_conversion("blank lines and comments are skipped", KEEP_LINES);
             return Ok(None);
         }
-        let printed = Printed::read(bytes)
-            .ok_or("it is not what `read --json` prints: use --input text to append lines as they are")?;
+        let printed = Printed::read(bytes).map_err(|why| {
+            format!("it is not what `read --json` prints ({why}): use --input text to append lines as they are")
+        })?;
         let Printed::Record { color, time, trace, payload, tags, headers } = printed else {
-            self.note_conversion("lines that report a trim are skipped", KEEP_LINES);
             return Ok(None);
         };
         let record = self.additions.record(payload, &tags, Some(&headers))?;
@@ -155,9 +130,9 @@ impl Parser {
     }
 
     /// Reports a kind of conversion once, unless the user asked for it.
-    fn note_conversion(&mut self, conversion: &'static str, advice: &str) {
-        if matches!(self.form, Form::Detected { .. }) && self.is_new(conversion) {
-            note(&format!("{conversion}: {advice}"));
+    fn note_conversion(&mut self, conversion: &'static str) {
+        if self.form == Form::Default && self.is_new(conversion) {
+            note(&format!("{conversion}: {KEEP_BYTES}"));
         }
     }
 

@@ -48,12 +48,10 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
             }
             logs.push(log);
         }
-        let warnings: Vec<_> = parts.iter().map(|(_, append)| append.warning).collect();
         let parts: Vec<_> = logs.iter().zip(parts.into_iter().map(|(_, append)| append.records)).collect();
         crate::rate::announce_atomic(&call.caller, &parts).await?;
         let numbers = client.append_atomic(parts).await.map_err(problem_of)?;
         let numbers = numbers.iter().map(|it| AppendedMany::new(it.start, it.end.counter() - it.start.counter()));
-        let numbers = numbers.zip(warnings).map(|(appended, warning)| AppendedMany { warning, ..appended });
         call.answer(&json!({ "parts": numbers.collect::<Vec<_>>() }))
     });
     task.await.unwrap_or_else(|error| Err(with_outcome(Problem::new(Code::FAILED, error), true)))

@@ -43,7 +43,7 @@ pub(super) async fn run(gateway: &Gateway) -> ! {
 /// `known` is the count of the producer's unfinished transaction, which spares most holds a search of all transactions.
 async fn abort_if_orphan(gateway: &Gateway, color: &str, producer: i64, known: Option<u64>) -> Result<()> {
     let (client, store) = (&gateway.client, &gateway.groups.store);
-    let log = client.existing_color(color).await?;
+    let log = client.existing_color(color).await?.verbatim();
     let belongs_to = |last: Option<Note>, count: u64| last.is_none_or(|note| note.transaction == count);
     let has_transaction = |last: Option<Note>| {
         let state = store.state();

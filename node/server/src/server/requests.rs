@@ -317,7 +317,10 @@ impl Dispatcher {
             }
             Request::Tail { id, color } if self.mode.is_only_server() || engine.members().len() > 1 => {
                 match engine.tail_while_blocked(color) {
-                    Some(tail) => Answer::Tail { id, tail },
+                    Some(tail) => {
+                        let is_committed = engine.replicas().any(|it| it.is_committed_tail(color, tail));
+                        Answer::Tail { id, tail, is_committed }
+                    }
                     None => return engine.request(client.conn, Request::Tail { id, color }),
                 }
             }

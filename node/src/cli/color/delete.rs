@@ -26,7 +26,7 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), Stop> {
     let log = suggest::existing_color(&client, &args.color).await?;
     let color = log.name();
     if !args.yes
-        && let PrevOutcome::Record { number, .. } = log.read_prev(SeqNum::MAX).await.map_err(not_known)?
+        && let PrevOutcome::Record { number, .. } = log.uncommitted().read_prev(SeqNum::MAX).await.map_err(not_known)?
     {
         confirm(&format!("color '{color}' has records, the last is {number}")).await?;
     }

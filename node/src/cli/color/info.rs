@@ -26,7 +26,7 @@ pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
     let info = suggest::if_missing(&client, &args.color, client.color_info(&args.color).await).await?;
     let log = client.log(&info)?;
     // In this order, so that the tail is above the last record.
-    let (stats, tail) = (log.stats().await?, log.tail().await?);
+    let (stats, tail) = (log.stats().await?, log.uncommitted().tail().await?);
     let tags = log.quota(QuotaRequest::Tags).await.ok();
     let labels = client.labels_of(&info.name, info.color).await?;
     let mut output = args.common.output();

@@ -47,7 +47,7 @@ impl<'a> Tails<'a> {
         if let Some(part) = info.shards.iter().find(|part| self.unavailable.contains(&part.shard)) {
             return Ok(Err(format!("shard {} does not answer", part.shard)));
         }
-        match self.cluster.client().log(info)?.tail().await {
+        match self.cluster.client().log(info)?.uncommitted().tail().await {
             Ok(tail) => Ok(Ok(tail)),
             Err(error) if error.access_refusal() == Some(AccessRefusal::OverLimit) => {
                 Ok(Err("over a limit".to_owned()))

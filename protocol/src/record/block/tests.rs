@@ -44,7 +44,12 @@ fn assert_holds(block: &Block, expected: &[(SeqNum, Record)]) {
 }
 
 fn encode(records: &[(SeqNum, Record)], upto: u64) -> Vec<u8> {
-    let answer = Answer::Delivered { id: 1, records: records.iter().cloned().collect(), upto: SeqNum::from_raw(upto) };
+    let answer = Answer::Delivered {
+        id: 1,
+        records: records.iter().cloned().collect(),
+        upto: SeqNum::from_raw(upto),
+        is_committed: false,
+    };
     let mut out = BytesMut::new();
     Answer::encode(&[answer], &mut out).unwrap();
     out[HEADER_BYTES..].to_vec()

@@ -98,6 +98,31 @@ pub(crate) fn told_trimmed(history: &History, color: Color, point: SeqNum) -> Ch
     check(known, I6, || format!("color {color} is told to be trimmed up to {point}, and no committed entry says so"))
 }
 
+/// A reader is told that its color, or its tag, is trimmed up to `point`.
+pub(crate) fn told_trim_point(history: &History, scope: &Scope, point: SeqNum) -> Checked {
+    if scope.tag.as_ref().is_some_and(|tag| history.model.was_trimmed_to(scope.color, tag, point)) {
+        return Ok(());
+    }
+    told_trimmed(history, scope.color, point)
+}
+
+/// A reader of a tag got `numbers` in a range, and was told of no trim. So a trim of its tag has hidden no record there.
+pub(crate) fn told_no_trim(history: &History, scope: &Scope, range: &Range<SeqNum>, numbers: &[SeqNum]) -> Checked {
+    let color = scope.color;
+    let (Some(tag), Some(truth), false) = (&scope.tag, history.colors.get(&color), range.is_empty()) else {
+        return Ok(());
+    };
+    let is_hidden = |number: &SeqNum| {
+        numbers.binary_search(number).is_err()
+            && truth.is_at(scope.shard, *number)
+            && !history.is_removed(color, *number)
+            && history.record(color, *number).is_some_and(|record| record.has_tag(tag))
+            && !history.would_show(color, *number, Some(tag))
+    };
+    let hidden = truth.records.range(range.clone()).map(|(number, _)| *number).find(is_hidden);
+    check(hidden.is_none(), I6, || format!("{color}/{hidden:?} is trimmed under {tag:?}, and its reader is not told"))
+}
+
 /// A reader got `numbers` from a shard and was told that they are all that this has in a range.
 pub(crate) fn told_all(history: &History, scope: &Scope, range: &Range<SeqNum>, numbers: &[SeqNum]) -> Checked {
     let (color, from, upto) = (scope.color, range.start, range.end);

@@ -123,6 +123,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::StaleRelease | Bug::StableOmitsHold | Bug::StableOmitsRemovals => &[I::ConditionsAlike],
         // Void numbers are among the lost holes.
         Bug::CheckpointLosesRemovals | Bug::LearnerLosesRemovals => &[I::RemovedStaysGone, I::ConditionsAlike],
+        Bug::TagTrimNotReported => &[I::AlikeBelowStable],
         Bug::MoveKeepsRemoved => &[I::RemovedStaysGone],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
@@ -150,6 +151,11 @@ fn finds(bug: Bug) -> Option<String> {
 #[test]
 fn an_incomplete_refill_is_caught() {
     assert_eq!(finds(Bug::RefillCompletesColor), None);
+}
+
+#[test]
+fn an_unreported_trim_of_a_tag_is_caught() {
+    assert_eq!(finds(Bug::TagTrimNotReported), None);
 }
 
 #[test]
