@@ -67,7 +67,7 @@ func (s Stream) selector() (*C.char, C.size_t) {
 func (l *Log) Name() string { return l.color.name }
 
 // Uncommitted returns a log of the same color that also reads the records of open Kafka transactions. An abort may turn
-// them into holes. For any other log's reads, subscriptions and tail, the color ends before the oldest open transaction.
+// them into holes. For any other log's reads, subscriptions and tail, the color ends before the oldest open one.
 func (l *Log) Uncommitted() *Log {
 	return l.derive(func(log *C.flexlog_log) *C.flexlog_log { return C.flexlog_log_uncommitted(log) })
 }

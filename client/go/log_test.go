@@ -61,13 +61,14 @@ func start(t *testing.T) (*flexlog.Client, *flexlog.Log) {
 	return testnode.New(t).Start().Connect(nil)
 }
 
-func TestCommittedLogHidesAnAbortMarker(t *testing.T) {
+func TestEveryLogHidesAnAbortMarker(t *testing.T) {
 	client, log := start(t)
 	committed := log.Committed()
 	batch := records("a", "", "b")
 	batch[1].Headers = []flexlog.Header{{Name: "kafka.txn", Value: []byte("0 abort")}}
 	first := must(log.AppendBatch(ctx, batch))
-	equal(t, must(log.ReadNext(ctx, first+1)).Number, first+1)
+	equal(t, must(log.ReadNext(ctx, first+1)).Number, first+2)
+	equal(t, must(log.Uncommitted().ReadNext(ctx, first+1)).Number, first+2)
 	equal(t, must(committed.ReadNext(ctx, first+1)).Number, first+2)
 	fails(t, flexlog.ErrHole, errorOf(committed.Read(ctx, first+1)))
 	subscription := must(committed.Subscribe(0))
@@ -101,6 +102,14 @@ func TestRecordsComeBackAsAppended(t *testing.T) {
 		equal(t, read, sent)
 	}
 	equal(t, must(log.Tag("").ReadNext(ctx, 0)).Number.String(), "1.1")
+}
+
+func TestAGivenTimeIsKept(t *testing.T) {
+	_, log := start(t)
+	batch := []flexlog.Record{{Time: time.Unix(1_000_000, 7)}}
+	for _, number := range []flexlog.SeqNum{must(log.AppendBatch(ctx, batch)), must(must(log.Submit(ctx, batch)).Wait(ctx))} {
+		equal(t, must(log.Read(ctx, number)).Time, batch[0].Time)
+	}
 }
 
 func TestHeadersAndSixtyFourTagsComeBack(t *testing.T) {
@@ -238,6 +247,7 @@ func TestSubscriptionsReportTrimsAndContinue(t *testing.T) {
 	subscription := must(log.Tag("ann").Subscribe(0))
 	defer subscription.Close()
 	equal(t, fails(t, flexlog.ErrTrimmed, errorOf(subscription.Next(ctx))).Number, first)
+	equal(t, subscription.Position(), 0)
 	equal(t, must(subscription.Next(ctx)).Number, last)
 	equal(t, subscription.Position(), last+1)
 }

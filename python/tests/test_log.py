@@ -150,11 +150,19 @@ def test_tags_and_conditions(log: Log, tag: str | bytes) -> None:
     log.trim(first, tag=tag)
     with closing(log.follow(tag=tag)) as records:
         assert next(records).number == second
+    for reader in log.records(first, tag=tag), log.follow(first, tag=tag):
+        with pytest.raises(flexlog.Trimmed):
+            next(reader)
 
     tail = log.tail()
     assert log.append("next", if_tail=tail) == tail
     with pytest.raises(flexlog.ConditionFailed):
         log.append("late", if_tail=tail)
+
+
+def test_a_record_that_is_appended_again_keeps_its_time(log: Log) -> None:
+    original = log.read(log.append("a"))
+    assert log.read(log.append_batch([original])[0]).time == original.time
 
 
 def test_records_go_over_pages_and_end_where_the_log_did(client: Client, log: Log) -> None:

@@ -134,7 +134,37 @@ static void a_null_value_differs_from_an_empty_one(void) {
     flexlog_close(client);
 }
 
-static void a_committed_log_hides_an_abort_marker_and_outlives_its_origin(void) {
+static void a_subscription_that_has_lost_records_fails_unless_it_skips(void) {
+    flexlog_client *client = connect_client();
+    flexlog_log *log = color(client, "lost");
+    flexlog_batch *batch = flexlog_batch_new();
+    for (uint64_t time_ns = 1; time_ns <= 2; time_ns++) {
+        flexlog_batch_add(batch, "a", 1);
+        flexlog_batch_tag(batch, "t", 1);
+        flexlog_batch_time(batch, time_ns);
+    }
+    uint64_t first = EXPECT(FLEXLOG_OK, flexlog_append_batch(log, batch)).number;
+    flexlog_batch_free(batch);
+    EXPECT(FLEXLOG_OK, flexlog_trim_tag(log, "t", 1, first, false));
+    flexlog_call *calls[] = {
+        flexlog_subscribe(log, "t", 1, first),
+        flexlog_subscribe(log, "t", 1, 0),
+        flexlog_subscribe_skipping(log, "t", 1, first),
+    };
+    for (int i = 0; i < 3; i++) {
+        CHECK(flexlog_wait(calls[i], FLEXLOG_FOREVER)->status == FLEXLOG_TRIMMED);
+        const flexlog_result *next;
+        do {
+            next = flexlog_wait(calls[i], FLEXLOG_FOREVER);
+        } while (next->status == FLEXLOG_PROGRESS);
+        CHECK(i == 0 ? next->status == FLEXLOG_FAILED : next->status == FLEXLOG_OK && next->time_ns == 2);
+        flexlog_call_free(calls[i]);
+    }
+    flexlog_log_free(log);
+    flexlog_close(client);
+}
+
+static void every_log_hides_an_abort_marker_and_outlives_its_origin(void) {
     flexlog_client *client = connect_client();
     flexlog_log *log = color(client, "transactions");
     flexlog_log *committed = flexlog_log_committed(log);
@@ -144,7 +174,10 @@ static void a_committed_log_hides_an_abort_marker_and_outlives_its_origin(void) 
     flexlog_batch_header(batch, "kafka.txn", 9, "0 abort", 7);
     uint64_t first = EXPECT(FLEXLOG_OK, flexlog_append_batch(log, batch)).number;
     flexlog_batch_free(batch);
-    EXPECT(FLEXLOG_OK, flexlog_read(log, first + 1));
+    EXPECT(FLEXLOG_HOLE, flexlog_read(log, first + 1));
+    flexlog_log *uncommitted = flexlog_log_uncommitted(log);
+    EXPECT(FLEXLOG_HOLE, flexlog_read(uncommitted, first + 1));
+    flexlog_log_free(uncommitted);
     flexlog_log_free(log);
     EXPECT(FLEXLOG_HOLE, flexlog_read(committed, first + 1));
     CHECK(EXPECT(FLEXLOG_OK, flexlog_read_prev(committed, NULL, 0, UINT64_MAX)).number == first);
@@ -338,7 +371,8 @@ int main(int argc, char **argv) {
     invalid_options_are_named();
     null_and_negative_arguments_are_errors();
     a_null_value_differs_from_an_empty_one();
-    a_committed_log_hides_an_abort_marker_and_outlives_its_origin();
+    a_subscription_that_has_lost_records_fails_unless_it_skips();
+    every_log_hides_an_abort_marker_and_outlives_its_origin();
     the_labels_of_a_conflict_can_be_expected();
     a_new_color_can_be_compacted();
     a_call_outlasts_a_timeout_and_wakes_its_poller();

@@ -119,7 +119,7 @@ async fn a_subscription_begins_now_or_at_a_time() {
     let log = client.color("c").await.unwrap();
     let at = |secs| SystemTime::UNIX_EPOCH + Duration::from_secs(secs);
     for secs in [100, 109, 110, 120] {
-        log.append_record(Record::new("timed").unwrap().with_time(at(secs))).await.unwrap();
+        log.append_record(flexlog_client::Record::new("timed").unwrap().with_time(at(secs))).await.unwrap();
     }
     assert_eq!(log.since(at(121)).await, Ok(number(4)));
     assert_eq!(log.since(at(109)).await, Ok(number(1)));

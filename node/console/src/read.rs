@@ -129,6 +129,20 @@ impl Stream {
         Ok(())
     }
 
+    /// The start of a read of all that is left. A tag's own trim point gets a note, since in the output of such a read
+    /// `trimmed` is the color's.
+    async fn pass_tag_trim(&self, output: &mut Output) -> Result<SeqNum, Stop> {
+        let Some(tagged) = &self.tagged else { return Ok(SeqNum::MIN) };
+        let NextOutcome::Trimmed { point } = tagged.read_next(SeqNum::MIN).await? else { return Ok(SeqNum::MIN) };
+        match self.log.read(SeqNum::MIN).await? {
+            ReadOutcome::Trimmed { point: of_color } if of_color >= point => return Ok(SeqNum::MIN),
+            ReadOutcome::Trimmed { point } => output.trimmed(&self.label, point)?,
+            _ => {}
+        }
+        note(&format!("{}: the tag's records up to {point} are Trimmed; continuing after them", self.label.name));
+        Ok(point.above())
+    }
+
     fn subscribe(&self, from: SeqNum) -> Subscription {
         match &self.tagged {
             None => self.log.subscribe(from),
@@ -177,7 +191,11 @@ async fn read_command(args: ReadArgs) -> Result<(), Stop> {
         args.start.check(&stream, tail).await?;
         stream.has_position.set(args.start.number().is_some_and(is_position));
         // A record requested by number may be about to arrive; all other reads end at the current tail.
-        let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end: tail, limit: args.limit };
+        let from = match args.start.number() {
+            Some(from) => from,
+            None => stream.pass_tag_trim(&mut output).await?,
+        };
+        let span = Span { from, end: tail, limit: args.limit };
         table::print(&stream, span, args.to, &mut output).await?;
         stream.note_if_held(tail).await?;
     }

@@ -79,8 +79,7 @@ class TestIsolation:
             assert follower.values_up_to("successor") == wanted
         with closing(Reader(brokers, "till")) as later:
             assert later.values_up_to("successor") == wanted
-        # The markers of aborts are empty lines.
-        assert node.command("read", "till").split() == wanted
+        assert node.command("read", "till").splitlines() == wanted
 
 
 @pytest.mark.parametrize("client", ["confluent-kafka", "aiokafka", "kafkajs"])

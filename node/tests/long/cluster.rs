@@ -301,24 +301,15 @@ fn tags_conditions_and_times_go_through_the_tree() {
         assert_eq!(refused.status.code(), Some(1));
         assert!(text(&refused.stderr).contains(" shard"), "{}", text(&refused.stderr));
     }
-    stop(cluster);
-
-    // All of that was two hours ago, as far as the replicas know.
-    for replica in ["replica-1", "replica-2"] {
-        let ages = folder.path().join("data").join(replica).join("retention.json");
-        let Ok(bytes) = fs::read(&ages) else { continue };
-        let mut content: Value = serde_json::from_slice(&bytes).unwrap();
-        for point in content["points"].as_array_mut().unwrap() {
-            point[0] = (point[0].as_u64().unwrap() - 7200).into();
-        }
-        fs::write(&ages, content.to_string()).unwrap();
-    }
-    let cluster = Cluster::start(file.up());
     for color in ["narrow", "wide"] {
+        let before = jiff::Timestamp::now().to_string();
         file.run("root", &["append", color], "new");
-        let since = file.run("root", &["tail", color, "--since", "1h"], "");
-        // Of a color on several shards a replica may have heard a little late how far it was.
-        assert!(since.ends_with("new\n") && since.lines().count() < if color == "wide" { 42 } else { 2 }, "{since}");
+        assert_eq!(
+            file.run("root", &["tail", color, "--since", &before], ""),
+            "new
+",
+            "{color}"
+        );
         assert_eq!(file.run("root", &["tail", color, "--since", "3h"], "").lines().count(), 42, "{color}");
     }
     stop(cluster);

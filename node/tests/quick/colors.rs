@@ -111,7 +111,9 @@ fn behind_the_trim_point_there_is_trimmed_once_and_then_the_rest() {
         for _ in 0..2 {
             let says = server.fails(&["read", "orders", &given[10]], b"", 1);
             assert!(says.contains("Trimmed") && says.contains(&given[59]), "{says}");
-            let read = server.run_with(&["read", "orders", "--from", &given[10]], b"");
+            let says = server.fails(&["read", "orders", "--from", &given[10]], b"", 1);
+            assert!(says.contains("--skip-trimmed") && says.contains(&given[59]), "{says}");
+            let read = server.run_with(&["read", "orders", "--from", &given[10], "--skip-trimmed"], b"");
             let says = flexlog_testkit::text(&read.stderr);
             assert_eq!(says.matches("Trimmed").count(), 1, "{says}");
             assert!(says.contains(&given[59]), "{says}");

@@ -19,7 +19,7 @@ fn the_command_prints_headers_and_takes_them_back() {
     assert_eq!(lines[1]["headers"], json!([header("n", None), header("k", Some("2"))]));
     assert_eq!(lines[2].get("headers"), None);
     let printed = server.run(&["read", "a", "--json"]);
-    server.run_with(&["append", "b", "--json"], printed.as_bytes());
+    server.run_with(&["append", "b", "--input", "json"], printed.as_bytes());
     assert_eq!(server.run(&["read", "b", "--json"]), printed);
     assert_eq!(server.run(&["read", "b"]), "one\n\nthree\n");
     assert_eq!(json_lines(&server.run(&["info", "b", "--json"]))[0]["bytes"], 8 + 5 * 9 + 5);

@@ -48,10 +48,11 @@ fn input_chooses_the_conversions_and_the_default_reports_each_once() {
     check("marked-bytes", &["--input", "bytes"], marked, marked, 0);
     check("utf16", &[], utf16, b"a\n", 1);
     check("utf16-bytes", &["--input", "bytes"], utf16, b"\xff\xfea\0\n\0\n", 0);
-    check("json", &["--json"], json, b"abc\n", 3);
+    check("json", &["--json"], json, json, 0);
     check("json-json", &["--input", "json"], json, b"abc\n", 0);
     check("json-bytes", &["--json", "--input", "bytes"], json, json, 0);
-    assert!(server.fails(&["append", "other", "--input", "json"], b"{}\n", 1).contains("line 1: it is not"));
+    let says = server.fails(&["append", "other", "--input", "json"], b"{}\n", 1);
+    assert!(says.contains("line 1: it is not") && says.contains("missing field `number`"), "{says}");
     assert!(server.fails(&["append", "--input", "text"], b"", 2).contains("COLOR"));
 }
 
@@ -64,9 +65,8 @@ fn what_read_prints_as_json_is_taken_back_and_other_json_stays() {
     server.run(&["trim", "a", "1.0"]);
     let printed = server.run(&["read", "a", "--json"]);
     assert_eq!(json_lines(&printed).len(), 3, "{printed}");
-    let taken = server.run_with(&["append", "b", "--json"], printed.as_bytes());
+    let taken = server.run_with(&["append", "b", "--input", "json", "--json"], printed.as_bytes());
     assert_eq!(json_lines(&text(&taken.stdout)).len(), 2);
-    assert!(text(&taken.stderr).contains("`read --json`"), "{taken:?}");
     let records = |color: &str| {
         let lines = json_lines(&server.run(&["read", color, "--json"])).into_iter();
         lines
@@ -76,18 +76,14 @@ fn what_read_prints_as_json_is_taken_back_and_other_json_stays() {
     };
     assert_eq!((records("b").len(), records("b")), (2, records("a")));
     assert_eq!(server.run(&["read", "b", "--tag", "x y"]), "{\"n\":1}\n");
-    // Without --json, and where it is not what was printed, lines are data.
-    let data = "{\"number\":7,\"payload\":\"eA==\"}\n{\"number\":\"1.0\",\"payload\":\"eA==\"}\n";
-    server.run_with(&["append", "data", "--json"], data.as_bytes());
-    assert_eq!(server.run(&["read", "data"]), data);
-    server.run_with(&["append", "lines"], printed.as_bytes());
-    assert_eq!(server.run(&["read", "lines"]), printed);
-    // `jq .` makes several lines of each record.
-    let output =
-        server.run_with(&["append", "spread", "--json"], b"{\n  \"number\": \"1.0\",\n  \"payload\": \"eA==\"\n}\n");
-    assert!(text(&output.stderr).contains("line 3 looks like what `read --json` prints"), "{output:?}");
+    // Without `--input json`, lines are data.
+    for (color, options) in [("lines", &[][..]), ("data", &["--json"])] {
+        let output = server.run_with(&[&["append", color], options].concat(), printed.as_bytes());
+        assert!(text(&output.stderr).contains("--input json appends its record"), "{output:?}");
+        assert_eq!(server.run(&["read", color]), printed);
+    }
     let mixed = format!("{printed}one more\n");
-    let says = server.fails(&["append", "mixed", "--json"], mixed.as_bytes(), 1);
+    let says = server.fails(&["append", "mixed", "--input", "json"], mixed.as_bytes(), 1);
     assert!(says.contains("standard input, line 4: it is not what `read --json` prints"), "{says}");
 }
 

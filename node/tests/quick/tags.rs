@@ -2,6 +2,7 @@
 //! from the same record succeeds, and the others are told the number that they met.
 
 mod release;
+mod trims;
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -120,16 +121,12 @@ fn a_condition_holds_for_all_of_the_input_or_nothing_is_appended() {
 fn a_color_is_followed_from_a_time_or_from_now() {
     let Some(folder) = folder(On::Disk) else { return };
     let server = Server::start(folder.path());
-    append(&server, "long ago", &["--tag", "a"]);
-    server.terminate();
-    // Two hours ago, as far as the node knows; the sample that it takes when it stops has it.
-    let file = folder.path().join("retention.json");
-    let mut content: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    for point in content["points"].as_array_mut().unwrap() {
-        point[0] = (point[0].as_u64().unwrap() - 7200).into();
-    }
-    std::fs::write(&file, content.to_string()).unwrap();
-    let server = Server::start(folder.path());
+    // The node receives it only now, as after a restore.
+    let time = jiff::Timestamp::now() - jiff::SignedDuration::from_hours(2);
+    let line =
+        serde_json::json!({ "number": "1.0", "payload": "long ago", "encoding": "utf-8", "time": time.to_string() });
+    append(&server, &line.to_string(), &["--tag", "a", "--input", "json"]);
+    assert_eq!(server.run(&["tail", "orders", "--since", "1h"]), "");
     append(&server, "today", &["--tag", "a"]);
     assert_eq!(server.run(&["tail", "orders", "--since", "1h"]), "today\n");
     assert_eq!(server.run(&["tail", "orders", "--since", "1h", "--tag", "a"]), "today\n");

@@ -11,8 +11,8 @@ use super::embedded::text::code_of_reason;
 use super::proto::{self, answer::Kind};
 use super::values::check_assign;
 use super::{
-    Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, delivery, embedded,
-    for_each_message, put_all, scan,
+    MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, delivery, embedded, for_each_message,
+    put_all, scan,
 };
 use crate::api::{Answer, AppendRefusal, Appended, ColorInfo, Failure, FailureCode, Retention, ShardInfo};
 use crate::entry::Assign;

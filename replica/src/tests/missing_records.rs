@@ -50,8 +50,9 @@ fn a_restarted_member_fails_searches_until_a_leader_has_checked_its_log() {
     harness.commit_all();
     harness.step(Input::CheckpointWanted);
     let mut harness = harness.restart();
-    let search = Request::ReadNext { id: 9, color: COLOR, tag: tag("t"), from: n(1, 0), wait_micros: 0 };
-    let subscribe = Request::Subscribe { id: 10, color: COLOR, tag: tag("t"), from: n(1, 0), credit: 1 << 20 };
+    let search = Request::ReadNext { id: 9, color: COLOR, tag: Tag::new("t").ok(), from: n(1, 0), wait_micros: 0 };
+    let subscribe =
+        Request::Subscribe { id: 10, color: COLOR, tag: Tag::new("t").ok(), from: n(1, 0), credit: 1 << 20 };
     for seconds in [0, 5, 86_400] {
         harness.now = Time(seconds * SECOND);
         for request in [&search, &subscribe] {

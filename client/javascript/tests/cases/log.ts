@@ -41,19 +41,21 @@ export const LOG: Cases = {
     assert.closeTo(read[0]!.time!.getTime(), Date.now(), 600_000);
   },
 
-  async "a committed log hides an abort marker from every way of reading"({ log }) {
-    const committed = log.committed();
+  async "an abort marker is hidden from every way of reading"({ log }) {
+    const uncommitted = log.uncommitted();
     const marker = { headers: { "kafka.txn": "0 abort" } };
     await log.append("a");
     const hidden = await log.append("", marker);
     await log.append("b");
     await log.append("", marker);
-    assert.deepEqual(await texts(log.records()), ["a", "", "b", ""]);
-    assert.deepEqual(await texts(committed.records()), ["a", "b"]);
-    assert.deepEqual(await texts(committed.follow(), 2), ["a", "b"]);
-    assert.equal((await committed.last())?.text, "b");
-    assert.deepEqual(await committed.tail(), await log.tail());
-    await fails(committed.read(hidden), NoSuchRecord);
+    assert.deepEqual(await texts(log.committed().records()), ["a", "b"]);
+    assert.deepEqual(await uncommitted.tail(), await log.tail());
+    for (const reader of [log, uncommitted]) {
+      assert.deepEqual(await texts(reader.records()), ["a", "b"]);
+      assert.deepEqual(await texts(reader.follow(), 2), ["a", "b"]);
+      assert.equal((await reader.last())?.text, "b");
+      await fails(reader.read(hidden), NoSuchRecord);
+    }
   },
 
   async "headers and 64 tags come back by every way"({ client, log }) {
@@ -185,6 +187,22 @@ export const LOG: Cases = {
     for (const options of [{}, { from: b!.next() }, { from: a, skipTrimmed: true }]) {
       assert.deepEqual([await texts(log.records(options)), await texts(log.follow(options), 1)], [["c"], ["c"]]);
     }
+  },
+
+  async "the trim of a tag is not passed over in silence"({ log }) {
+    const [from, point] = await log.appendBatch(["a", "b", "c"], { tags: ["t"] });
+    await log.trim(point!, { tag: "t" });
+    await fails(take(log.records({ tag: "t", from })), Trimmed);
+    await fails(take(log.follow({ tag: "t", from }), 1), Trimmed);
+    for (const options of [{ tag: "t" }, { tag: "t", from, skipTrimmed: true }, { tag: "t", from: new Date(0) }]) {
+      assert.deepEqual([await texts(log.records(options)), await texts(log.follow(options), 1)], [["c"], ["c"]]);
+    }
+  },
+
+  async "a record that is appended again keeps its time"({ log }) {
+    const original = await log.read(await log.append("a"));
+    await log.appendBatch([original]);
+    assert.deepEqual((await log.last())?.time, original.time);
   },
 
   async "a pager tells a recreated color from a trim"({ log }) {

@@ -24,24 +24,24 @@ fn every_form_of_json_that_comes_out_goes_back_in() {
     assert_eq!(expected.len(), 4);
     for (color, more) in [("plain", &[][..]), ("text", &["--text", "--times"])] {
         let printed = from.run(&[&all, more].concat());
-        to.run_with(&["append", color, "--json"], printed.as_bytes());
+        to.run_with(&["append", color, "--input", "json"], printed.as_bytes());
         assert!(records(to.run(&["read", color, "--json"])) == expected, "{color}");
     }
     assert_eq!(to.run(&["colors"]).lines().count(), 2, "the color on the command line takes all");
 
     let printed = from.run(&all);
-    let says = to.fails(&["append", "--json", "--no-create"], printed.as_bytes(), 1);
+    let says = to.fails(&["append", "--input", "json", "--json", "--no-create"], printed.as_bytes(), 1);
     assert!(says.contains("there is no color") && says.contains("No line was appended"), "{says}");
-    let numbers = json_lines(&text(&to.run_with(&["append", "--json"], printed.as_bytes()).stdout));
+    let numbers = json_lines(&text(&to.run_with(&["append", "--input", "json", "--json"], printed.as_bytes()).stdout));
     assert_eq!(numbers[1..3], [json!({ "color": "a", "number": "1.1" }), json!({ "color": "b", "number": "1.0" })]);
     assert!(records(to.run(&all)) == expected);
     assert_eq!(to.run(&["read", "a", "--tag", "ann"]), "YQ==\n{\"n\":\"\u{fc}\"}\n");
 
     // The line about the trim counts as a line.
     let nameless = from.run(&["read", "a", "--json", "--names"]) + &from.run(&["read", "a", "1.1", "--json"]);
-    let says = to.fails(&["append", "--json"], nameless.as_bytes(), 1);
+    let says = to.fails(&["append", "--input", "json", "--json"], nameless.as_bytes(), 1);
     assert!(says.contains("line 4 is not a JSON record") && says.contains("resume from line 4"), "{says}");
-    for more in [&["--raw"][..], &["--if-none", "ann"]] {
+    for more in [&[][..], &["--raw"], &["--input", "json", "--if-none", "ann"]] {
         assert!(to.fails(&[&["append", "--json"], more].concat(), b"", 2).contains("<COLOR>"));
     }
 }
@@ -88,7 +88,7 @@ fn a_trace_context_goes_in_and_comes_out_with_the_times() {
     const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let Some((server, _folder)) = cluster() else { return };
     let line = json!({ "number": "1.0", "payload": "eA==", "traceparent": TRACE });
-    server.run_with(&["append", "a", "--json"], format!("{line}\n").as_bytes());
+    server.run_with(&["append", "a", "--input", "json"], format!("{line}\n").as_bytes());
     assert_eq!(json_lines(&server.run(&["read", "a", "--json", "--times"]))[0]["traceparent"], TRACE);
     assert_eq!(json_lines(&server.run(&["read", "a", "--json"])), [json!({ "number": "1.0", "payload": "eA==" })]);
 }

@@ -17,7 +17,7 @@ fn fill(server: &Server) -> String {
         format!("{}\n", json!({ "number": number, "payload": payload, "encoding": "utf-8", "time": times[nth] }))
     };
     let lines: String = [1, 2, 1500].into_iter().enumerate().map(line).collect();
-    server.run_with(&["append", "a", "--json"], lines.as_bytes());
+    server.run_with(&["append", "a", "--input", "json"], lines.as_bytes());
     lines
 }
 
@@ -31,13 +31,13 @@ fn times_are_printed_when_asked_for_and_taken_back() {
 
     let before = Timestamp::now();
     server.run_with(&["append", "b"], b"plain\n");
-    server.run_with(&["append", "b", "--json"], br#"{"number":"1.0","payload":"","time":null}"#);
+    server.run_with(&["append", "b", "--input", "json"], br#"{"number":"1.0","payload":"","time":null}"#);
     let printed = json_lines(&server.run(&["tail", "b", "--json", "--times"]));
     let times: Vec<Timestamp> = printed.iter().map(|line| line["time"].as_str().unwrap().parse().unwrap()).collect();
     assert!([before, times[0], times[1], Timestamp::now()].is_sorted(), "{times:?}");
 
     let early = br#"{"number":"1.0","payload":"","time":"1969-12-31T23:59:59Z"}"#;
-    let says = server.fails(&["append", "b", "--json"], early, 1);
+    let says = server.fails(&["append", "b", "--input", "json"], early, 1);
     assert!(says.contains("line 1") && says.contains("1970 to 2554"), "{says}");
 }
 

@@ -67,10 +67,10 @@ fn a_split_request_that_fails_says_how_much_was_appended() {
 }
 
 #[test]
-fn a_refusal_names_the_record_and_a_time_is_never_dropped_silently() {
+fn a_refusal_names_the_record_and_a_given_time_is_kept() {
     let Some(folder) = place() else { return };
     let node = Node::up(folder.path(), &[]);
-    let keeping = "/v1/colors/a/batch?keep_time=true";
+    let keeping = "/v1/colors/a/batch";
     for (record, advice) in [
         (json!({ "data": { "id": 1 } }), "send JSON as a string"),
         (json!({ "data": "x", "tags": ["t".repeat(65)] }), "64"),
@@ -83,8 +83,8 @@ fn a_refusal_names_the_record_and_a_time_is_never_dropped_silently() {
     }
     let time = "2020-01-02T03:04:05.000006Z";
     let batch = json!({ "records": [{ "data": "x", "time": time }] }).to_string();
-    assert!(node.post(keeping, &batch).ok()["warning"].is_null());
-    assert!(node.post("/v1/colors/a/batch", &batch).ok()["warning"].as_str().unwrap().contains("keep_time"));
+    node.post(keeping, &batch).ok();
+    node.post("/v1/colors/a/batch?keep_time=false", &batch).ok();
     let times = column(&node.get("/v1/colors/a/records").ok(), "time");
     assert!(times[0] == time && times[1] != time, "{times:?}");
 }

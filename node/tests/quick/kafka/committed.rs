@@ -1,4 +1,4 @@
-//! The option `committed` of the command, of HTTP and of the client.
+//! The command, HTTP and the client read committed records, unless they have the option `uncommitted`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -66,12 +66,10 @@ impl Topic {
     }
 
     fn launch(&self, line: &str) -> Process {
-        let mut command = self.up.server.command(&Vec::from_iter(line.split(' ')));
-        command.arg("--committed");
-        Process::launch(command)
+        Process::launch(self.up.server.command(&Vec::from_iter(line.split(' '))))
     }
 
-    /// The output of a command with `--committed`, which must end by itself. It may only name the open transaction.
+    /// The output of a command, which must end by itself. It may only name the open transaction.
     #[track_caller]
     fn run(&self, line: &str) -> String {
         let mut process = self.launch(line);
@@ -90,17 +88,17 @@ impl Topic {
 
     /// The payloads of a page of committed records, and its `next`.
     fn page(&self, query: &str) -> Value {
-        let page = self.get(&format!("records?committed=true&{query}"));
+        let page = self.get(&format!("records?{query}"));
         let records = page["records"].as_array().unwrap_or_else(|| panic!("{page}"));
         json!([Vec::from_iter(records.iter().map(|record| &record["data"])), page["next"]])
     }
 
-    /// The payloads that a committed follower gets, with `caught-up` in its place.
+    /// The payloads that a follower gets, with `caught-up` in its place.
     fn follow(&self, query: &str, headers: &str) -> impl Iterator<Item = String> + use<> {
         let mut stream = TcpStream::connect(&self.http).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         // HTTP/1.0 has no chunks.
-        let line = format!("GET /v1/colors/t/follow?committed=true&{query} HTTP/1.0");
+        let line = format!("GET /v1/colors/t/follow?{query} HTTP/1.0");
         write!(stream, "{line}\r\nhost: {}\r\n{headers}\r\n", self.http).unwrap();
         BufReader::new(stream).lines().filter_map(|line| {
             let event: Value = serde_json::from_str(line.unwrap().strip_prefix("data: ")?).unwrap();
@@ -113,7 +111,7 @@ impl Topic {
 fn the_command_reads_only_committed_records() {
     let topic = Topic::start();
     let server = &topic.up.server;
-    assert_eq!(server.run(&["read", "t"]), "before\nc1\nc2\n\no1\no2\nafter\n");
+    assert_eq!(server.run(&["read", "t", "--uncommitted"]), "before\nc1\nc2\no1\no2\nafter\n");
     for (line, expected) in [
         ("read t", COMMITTED),
         ("read t 1.1", "c1\n"),
@@ -140,7 +138,7 @@ fn the_command_reads_only_committed_records() {
         ("1.8", "open since 1.6: try again"),
         ("1.9", "its next number is 1.9"),
     ] {
-        let errors = server.fails(&["read", "t", number, "--committed"], b"", 1);
+        let errors = server.fails(&["read", "t", number], b"", 1);
         assert!(errors.contains(words), "{number}: {errors}");
     }
     server.run(&["color", "set", "t", "--compact", "--min-lag", "1h"]);
@@ -157,16 +155,21 @@ fn the_command_reads_only_committed_records() {
 #[test]
 fn http_reads_only_committed_records() {
     let topic = Topic::start();
-    assert_eq!(topic.get("tail"), json!({ "tail": "1.9" }));
-    assert_eq!(topic.get("tail?committed=true"), json!({ "tail": "1.6" }));
-    assert_eq!(topic.get("tail?committed=yes")["code"], "bad_request");
+    for (query, tail) in [("", "1.6"), ("committed=true", "1.6"), ("uncommitted=true", "1.9")] {
+        assert_eq!(topic.get(&format!("tail?{query}")), json!({ "tail": tail }));
+    }
+    for query in ["uncommitted=yes", "uncommitted=true&committed=true"] {
+        assert_eq!(topic.get(&format!("tail?{query}"))["code"], "bad_request");
+    }
+    assert_eq!(topic.page("from=1.3&uncommitted=true"), json!([["o1", "o2", "after"], "1.9"]));
+    assert_eq!(topic.get("records/1.5?uncommitted=true")["code"], "hole", "a marker is never a record");
     assert_eq!(topic.page(""), json!([["before", "c1", "c2"], "1.3"]));
     assert_eq!(topic.page("from=1.3"), json!([[], "1.3"]));
     assert_eq!(topic.page("from=1.7"), json!([[], "1.7"]));
     assert_eq!(topic.page("last=2"), json!([["c1", "c2"], "1.3"]));
     assert_eq!(topic.page("tag=x"), json!([["before"], "1.1"]));
 
-    let read = |number| topic.get(&format!("records/{number}?format=json&committed=true"));
+    let read = |number| topic.get(&format!("records/{number}?format=json"));
     assert_eq!(read("1.1")["data"], "c1");
     assert_eq!(topic.get("records/1.6?format=json&committed=false")["data"], "o1");
     for (number, code) in [("1.3", "hole"), ("1.5", "hole"), ("1.6", "not_yet"), ("1.9", "not_yet")] {
@@ -175,6 +178,13 @@ fn http_reads_only_committed_records() {
         assert_eq!(problem["detail"].as_str().unwrap().contains("still open"), number == "1.6", "{problem}");
     }
 
+    // A retry finds its first attempt behind the open transaction.
+    let keyed = || {
+        let response = http::request(&topic.http, "POST /v1/colors/t/records", "idempotency-key: k\r\n", b"keyed");
+        json_lines(&text(&response.unwrap().body)).remove(0)
+    };
+    assert_eq!([keyed(), keyed()], [json!({ "number": "1.9" }), json!({ "number": "1.9" })]);
+
     let mut follower = topic.follow("last=2", "");
     assert_eq!(Vec::from_iter(follower.by_ref().take(3)), ["c1", "c2", "caught-up"]);
     let mut resumed = topic.follow("", "last-event-id: 1.6\r\n");
@@ -182,7 +192,7 @@ fn http_reads_only_committed_records() {
     end(&topic.up, topic.open, true);
     assert_eq!(Vec::from_iter(follower.take(3)), ["o1", "o2", "after"]);
     assert_eq!(Vec::from_iter(resumed.take(2)), ["o2", "after"]);
-    assert_eq!(topic.page("from=1.3"), json!([["o1", "o2", "after"], "1.9"]));
+    assert_eq!(topic.page("from=1.3"), json!([["o1", "o2", "after", "keyed"], "1.10"]));
 }
 
 /// A program's own transport, which has only the required methods, and passes all messages on.
@@ -226,7 +236,7 @@ impl Receiver<Answer> for Custom<Box<dyn Receiver<Answer>>> {
 async fn a_custom_transport_reads_no_open_transaction() {
     let topic = Topic::start();
     let client = Client::builder().connect_with(Custom(topic.up.server.address.clone())).await.unwrap();
-    let log = client.existing_color("t").await.unwrap().committed();
+    let log = client.existing_color("t").await.unwrap();
     let open = log.read("1.6".parse().unwrap()).await.unwrap();
     assert!(matches!(open, ReadOutcome::NotYet { .. }), "{open:?}");
     let tagged = log.tag(Tag::new("x").unwrap()).read_all(SeqNum::MIN).await.unwrap();

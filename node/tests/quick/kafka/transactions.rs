@@ -103,7 +103,7 @@ fn a_transaction_holds_readers_until_its_end_also_across_a_restart() {
     let up = up.restart();
     producer.kafka = up.connect();
     assert_eq!((consume(&up, true), consume(&up, false).len()), (vec!["before".to_owned()], 3));
-    let read = up.server.run_with(&["read", "t", "--committed"], b"");
+    let read = up.server.run_with(&["read", "t"], b"");
     assert!(String::from_utf8_lossy(&read.stderr).contains("open Kafka transaction from 1.1"), "{read:?}");
     let load_in_progress = Err(14);
     assert_eq!([true; 3].map(|commit| producer.end(commit)), [load_in_progress, Ok(()), Ok(())]);
@@ -130,12 +130,14 @@ fn a_committed_subscriber_drops_what_it_has_read_ahead() {
     let mut producer = Producer::new(&up);
     producer.send(["a", "b", "c"]);
     with_log(&up, async |log| {
-        let NextOutcome::Record { number: first, record } = log.read_next(SeqNum::MIN).await.unwrap() else { panic!() };
+        let NextOutcome::Record { number: first, record } = log.uncommitted().read_next(SeqNum::MIN).await.unwrap()
+        else {
+            panic!()
+        };
         let last = log.append("plain").await.unwrap();
-        let committed = log.committed();
-        assert_eq!(committed.read(last).await.unwrap(), ReadOutcome::NotYet { tail: first });
+        assert_eq!(log.read(last).await.unwrap(), ReadOutcome::NotYet { tail: first });
         // The second starts within an append, at a record without a note.
-        let mut readers = [first, first.above()].map(|from| (from, committed.subscribe(from)));
+        let mut readers = [first, first.above()].map(|from| (from, log.subscribe(from)));
         for (from, events) in &mut readers {
             assert_eq!(events.next().await.unwrap().unwrap(), Event::Progress { upto: *from });
         }
@@ -239,7 +241,8 @@ fn compaction_ends_at_an_open_transaction_and_removes_markers() {
     producer.send(["old", "new"]);
     producer.end(true).unwrap();
     producer.send(["open"]);
-    until("the marker and the old value are gone", || up.server.run(&["read", "t"]) == "new\nopen\n");
+    until("the marker and the old value are gone", || with_log(&up, async |log| log.stats().await.unwrap().count) == 2);
+    assert_eq!(up.server.run(&["read", "t", "--uncommitted"]), "new\nopen\n");
     producer.end(false).unwrap();
     assert_eq!(consume(&up, true), ["new"]);
 }

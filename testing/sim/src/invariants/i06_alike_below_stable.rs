@@ -106,7 +106,7 @@ pub(crate) fn told_trim_point(history: &History, scope: &Scope, point: SeqNum) -
     told_trimmed(history, scope.color, point)
 }
 
-/// A reader of a tag got `numbers` in a range, and was told of no trim. So a trim of its tag has hidden no record there.
+/// A reader of a tag got `numbers` in a range, and was told of no trim. So no trim of its tag hides a record there.
 pub(crate) fn told_no_trim(history: &History, scope: &Scope, range: &Range<SeqNum>, numbers: &[SeqNum]) -> Checked {
     let color = scope.color;
     let (Some(tag), Some(truth), false) = (&scope.tag, history.colors.get(&color), range.is_empty()) else {

@@ -91,9 +91,8 @@ impl Output<'_> {
     /// Takes a record or a trim point.
     fn push_json(&mut self, line: &Value) {
         self.trimmed = self.trimmed.max(number(&line["trimmed"]));
-        if let Some(number) = number(&line["number"])
-            && !is_json_marker(line)
-        {
+        if let Some(number) = number(&line["number"]) {
+            assert!(!is_json_marker(line), "a reader gets the marker {number}");
             self.push(Place::Number(number), Item::from_json(line));
         }
     }
@@ -124,14 +123,15 @@ impl Round<'_> {
             Reader::Pages | Reader::PagesBackwards => self.read_pages(color, read, &mut output),
             Reader::Kafka | Reader::CommittedKafka => self.read_kafka(color, read, &mut output),
         };
-        let Output { records, mut trimmed, .. } = output;
+        let Output { records, trimmed, .. } = output;
         let ends = [records.first(), records.last()].map(|record| record.map(|(place, _)| place));
         let (name, count, time) = (color.name, records.len(), began.elapsed());
         cluster
             .note(format!("{name}: {read:?} gets {count} in {time:.1?}, {ends:?}, trimmed {trimmed:?}: {outcome:?}"));
         outcome?;
 
-        // Retention may have overtaken the reader.
+        // A reader of a tag may have met the trim point of that tag instead. Retention may have overtaken any reader.
+        let mut trimmed = if read.tag.is_some() { None } else { trimmed };
         if let NextOutcome::Trimmed { point } = cluster.block_on(color.log.read_next(SeqNum::MIN)).map_err(describe)? {
             trimmed = trimmed.max(Some(point));
         }
@@ -158,9 +158,7 @@ impl Round<'_> {
         let mut feed = self.cluster.block_on(log.feed(options)).map_err(describe)?;
         loop {
             match self.cluster.block_on(feed.next()).map_err(describe)? {
-                Event::Record { number, record } if is_marker(&record) => {
-                    assert!(!read.reader.is_committed(), "a committed reader gets the marker at {number}");
-                }
+                Event::Record { number, record } if is_marker(&record) => panic!("a reader gets the marker {number}"),
                 Event::Record { number, record } => output.push(Place::Number(number), Item::from_native(&record)),
                 Event::Trimmed { point } => output.trimmed = Some(point),
                 Event::Progress { .. } => return Ok(()),
@@ -169,7 +167,8 @@ impl Round<'_> {
     }
 
     fn read_command(&self, color: &Color, read: &Read, output: &mut Output<'_>) -> Result<(), String> {
-        let mut command = self.cluster.command(&["read", color.name, "--json", "--text"]);
+        let mut command =
+            self.cluster.command(&["read", color.name, "--json", "--text", "--uncommitted", "--skip-trimmed"]);
         command.args(read.tag.map(|tag| format!("--tag={tag}")));
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         for line in BufReader::new(child.stdout.take().unwrap()).lines() {
@@ -185,7 +184,7 @@ impl Round<'_> {
         let tag = read.tag.map(|tag| format!("&tag={tag}")).unwrap_or_default();
         let (http, mut position) = (self.cluster.http()?, String::new());
         loop {
-            let line = format!("GET /v1/colors/{}/records?{size}=100{tag}{position}", color.name);
+            let line = format!("GET /v1/colors/{}/records?{size}=100&uncommitted=true{tag}{position}", color.name);
             let page = http.call(&line, "", "").map_err(describe)?;
             let (records, earlier) = (page["records"].as_array().unwrap(), output.records.len());
             for line in records.iter().chain([&page]) {

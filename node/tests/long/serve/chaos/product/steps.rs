@@ -110,7 +110,8 @@ impl Round<'_> {
 
     fn open(&self, name: &'static str, model: Model, features: BTreeSet<Feature>) -> Arc<Color> {
         let cluster = &self.cluster;
-        let log = cluster.retry("the color opens", || cluster.block_on(cluster.client.existing_color(name)));
+        let log =
+            cluster.retry("the color opens", || cluster.block_on(cluster.client.existing_color(name))).uncommitted();
         let (model, features) = (Mutex::new(model), Mutex::new(features));
         Arc::new(Color { name, log, model, features, writer: Mutex::default(), is_deleted: RwLock::default() })
     }
