@@ -7,6 +7,7 @@
 mod connection;
 mod handler;
 mod linger;
+mod receipt;
 #[cfg(test)]
 mod tests;
 
@@ -41,7 +42,9 @@ pub use self::connection::{Busy, Connection};
 use self::handler::BoxResponse;
 pub use self::handler::{Handler, after_upgrade};
 use self::linger::Lingering;
+pub use self::receipt::Receipt;
 use super::origin::{KnownHosts, Policy, Refusal, is_on_loopback};
+use super::freeze::Freezes;
 use super::{health, response};
 
 /// How long open requests may continue after shutdown begins.
@@ -229,10 +232,11 @@ async fn serve_with<S>(
     take_slot: fn(usize) -> Option<S>,
     stopped: impl Future<Output = ()>,
 ) {
-    let shared = Arc::new(Shared { config, handler, closing, is_full: AtomicBool::new(false) });
+    let shared = Arc::new(Shared { config, handler, closing, is_full: AtomicBool::new(false), freezes: Arc::default() });
     let config = &shared.config;
     let shutdown = watch::Sender::new(());
     let mut stopped = pin!(stopped);
+    let mut watching = pin!(shared.freezes.watch());
     raise_backlog(&listener);
     let take_slot =
         |open| if open < config.connections { take_slot(open).map(|slot| Permit::Slot { _slot: slot }) } else { None };
@@ -268,6 +272,7 @@ async fn serve_with<S>(
             // Finished connections are removed before a new one is counted against the limit.
             biased;
             () = &mut stopped => break,
+            never = &mut watching => never,
             Some(task) = connections.tasks.join_next_with_id() => connections.remove_finished(task),
             _ = sweep.tick(), if !connections.open.is_empty() => connections.close_idle(config.idle_timeout),
             () = sleep(RETRY_INTERVAL), if waiting.is_some() => {}
@@ -361,6 +366,7 @@ struct Shared {
     closing: Closing,
     /// A new connection is waiting for a slot.
     is_full: AtomicBool,
+    freezes: Arc<Freezes>,
 }
 
 impl Shared {
@@ -406,6 +412,8 @@ impl Shared {
     async fn respond(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> BoxResponse {
         connection.mark_idle();
         let (mut head, body) = request.into_parts();
+        let receipt = Receipt::now(&self.freezes);
+        head.extensions.insert(receipt.clone());
         let mut response = match self.config.policy.check_with(&head, self.config.known_hosts.as_deref()) {
             Ok(()) => self.handler.call(Request::from_parts(head, body), Arc::clone(connection)).await,
             Err(_) if self.config.policy.is_foreign_probe(&head) => {
@@ -415,7 +423,8 @@ impl Shared {
             }
             Err(refusal) => forbidden(&refusal),
         };
-        let is_last = connection.is_spare() || self.is_full.load(Ordering::Relaxed);
+        // Requests that have waited behind a late one must not pass for new ones.
+        let is_last = connection.is_spare() || self.is_full.load(Ordering::Relaxed) || receipt.is_late();
         if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }

@@ -566,7 +566,7 @@ fn creations_keep_their_bytes_and_are_lookups_for_a_peer_without_the_capability(
     };
     let requests = [Request::CreateColor { id: 1, color: Box::new(color) }];
     let encode = |request: &Request, out: &mut BytesMut| {
-        Request::encode_for(std::slice::from_ref(request), crate::wire::Capabilities::ALL, out).unwrap();
+        Request::encode_for(std::slice::from_ref(request), wire::Capabilities::ALL, out).unwrap();
     };
     check(include_str!("golden/create_color.hex"), &requests, encode, only_message);
 
