@@ -13,7 +13,7 @@ use flexlog_protocol::compaction::{self, Compaction};
 use flexlog_protocol::labels;
 use flexlog_protocol::topic::{Definition, ID_LABEL, SETTING_PREFIX};
 
-pub(crate) use self::settings::CODECS;
+pub(crate) use self::settings::{CODECS, MIN_IN_SYNC};
 use self::settings::{
     CLEANUP_POLICY, COMPRESSION, DELETE_RETENTION, DIRTY_RATIO, FOREVER, Kind, MAX_LAG, MAX_MESSAGE_BYTES, MIN_LAG,
     RETENTION_BYTES, RETENTION_MS, SETTINGS, TIME_AFTER, TIME_BEFORE, TIME_DIFFERENCE, items,
@@ -23,6 +23,8 @@ use crate::record::{KEY, NULL_VALUE};
 
 /// The label that keeps the id of a plain color across moves and restores.
 pub(crate) const ORIGIN_LABEL: &str = "kafka.origin";
+/// Marks a topic that a client has created by using its name. Nobody has chosen a retention for it.
+const IMPLICIT_LABEL: &str = "kafka.implicit";
 /// A topic without this label is fetched uncompressed. 0.1.2 has written its producers' codec there.
 pub(crate) const CODEC_LABEL: &str = "kafka.codec";
 /// The space that settings leave for the value of each label that nodes must write later.
@@ -36,7 +38,7 @@ pub(crate) struct TopicConfig {
     given: Values,
     /// What was set on the color in another way. It overrides `given`, and stays until a client names the setting.
     native: Values,
-    /// Whether no Kafka client has created the color, which then keeps its records by default.
+    /// Whether no request to create a topic has made the color, which then keeps its records by default.
     is_plain: bool,
     /// Its consumers may date from a release that never compressed, so fetches do not until a client sets the codec.
     stays_uncompressed: bool,
@@ -91,10 +93,15 @@ pub(crate) fn check_space(labels: &Labels) -> Result<()> {
 }
 
 impl TopicConfig {
+    /// The settings of a topic that a client creates by using its name.
+    pub fn implicit() -> Self {
+        Self { is_plain: true, ..Self::default() }
+    }
+
     pub fn of(Definition { labels, retention }: &Definition) -> Self {
         let policy = Compaction::of(labels).ok().flatten();
         let mut config = Self {
-            is_plain: !labels.contains_key(ID_LABEL),
+            is_plain: !labels.contains_key(ID_LABEL) || labels.contains_key(IMPLICIT_LABEL),
             stays_uncompressed: !labels.contains_key(CODEC_LABEL),
             policy: policy.clone(),
             ..Self::default()
@@ -221,9 +228,9 @@ impl TopicConfig {
         CODECS.iter().position(|codec| *codec == self.value(COMPRESSION)).map(|number| number as u8)
     }
 
-    /// The header by which it is compacted.
-    pub fn key_header(&self) -> Option<String> {
-        self.compaction().map(|policy| policy.key_header)
+    /// The replicas that must have a batch with `acks=all`.
+    pub fn min_in_sync(&self) -> u64 {
+        self.number(MIN_IN_SYNC).unwrap_or(1)
     }
 
     /// The retention under the policy `delete`. Ages are rounded up to seconds.
@@ -233,7 +240,7 @@ impl TopicConfig {
         Retention { max_age_secs, max_bytes: self.number(RETENTION_BYTES).map(bound) }
     }
 
-    fn compaction(&self) -> Option<Compaction> {
+    pub fn compaction(&self) -> Option<Compaction> {
         if !self.cleans_by("compact") {
             return None;
         }
@@ -255,6 +262,9 @@ impl TopicConfig {
         }
         *retention = if self.cleans_by("delete") { self.bounds() } else { Retention::default() };
         compaction::set(labels, self.compaction().as_ref());
+        if self.is_plain && labels.contains_key(ID_LABEL) {
+            labels.entry(IMPLICIT_LABEL.to_owned()).or_default();
+        }
         if !self.stays_uncompressed {
             labels.entry(CODEC_LABEL.to_owned()).or_insert_with(|| CODECS[0].to_owned());
         }
@@ -306,6 +316,18 @@ mod tests {
     }
 
     #[test]
+    fn an_implicit_topic_has_no_retention_until_a_client_gives_one() {
+        let mut topic = crate::topics::define(1, &TopicConfig::implicit()).unwrap();
+        let changes: [&[_]; 5] =
+            [&[], &[(CLEANUP_POLICY, "compact")], &[(CLEANUP_POLICY, "delete")], &[(RETENTION_MS, "1000")], &[]];
+        for (values, expected) in changes.into_iter().zip(["-1", "-1", "-1", "1000", "-1"]) {
+            topic = replaced(topic, values).unwrap();
+            assert_eq!(topic.retention.is_unlimited(), expected == "-1");
+            assert_eq!(TopicConfig::of(&topic).value(RETENTION_MS), expected);
+        }
+    }
+
+    #[test]
     fn only_the_policy_delete_has_a_retention() {
         for (cleanup, age, percent) in [("compact", 0, Some(1)), ("compact, delete", 2, Some(1)), ("delete", 2, None)] {
             let values = [(CLEANUP_POLICY, cleanup), (RETENTION_MS, "1500"), (DIRTY_RATIO, "0.01")];
@@ -336,7 +358,8 @@ mod tests {
         let mut config = TopicConfig::default();
         for (adds, expected) in [(true, "delete,compact"), (true, "delete,compact"), (false, "delete")] {
             config.edit_list(CLEANUP_POLICY, "compact", adds).unwrap();
-            assert_eq!((config.value(CLEANUP_POLICY), config.key_header().as_deref()), (expected, adds.then_some(KEY)));
+            let key_header = config.compaction().map(|policy| policy.key_header);
+            assert_eq!((config.value(CLEANUP_POLICY), key_header.as_deref()), (expected, adds.then_some(KEY)));
         }
     }
 
@@ -353,6 +376,8 @@ mod tests {
             (COMPRESSION, "rar"),
             (DIRTY_RATIO, "NaN"),
             (RETENTION_MS, "-2"),
+            (MIN_IN_SYNC, "all"),
+            ("flush.ms", "never"),
             ("message.timestamp.type", "LogAppendTime"),
             ("no.such", "1"),
         ] {

@@ -109,6 +109,7 @@ fn fetched(records: Vec<Record>, compression: Option<Compression>) -> Vec<Vec<u8
             &mut drafts,
             Run::take(&mut block, first.counter().into(), usize::MAX).unwrap(),
             Codec::Fixed(compression),
+            None,
         );
     }
     drafts.iter().map(|draft| draft.encode().to_vec()).collect()

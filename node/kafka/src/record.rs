@@ -2,11 +2,15 @@
 //!
 //! The value is the payload, and the timestamp is the record's time. What else Kafka has is kept in headers whose names
 //! begin with `kafka.`. A client's own header with such a name gets that prefix once more.
+//!
+//! A color's compaction policy may name other headers for keys and tombstones. A produced record then gets those too,
+//! and a fetched one has their key and null value. The gateway's copies stand where a client's own headers never do,
+//! before `kafka.key` and after `kafka.null`, so that consumers get exactly the headers that were produced.
 
 mod fetched;
 
 use bytes::{Bytes, BytesMut};
-use flexlog_client::Record;
+use flexlog_client::{Compaction, Record, RecordError};
 use flexlog_protocol::UnixNanos;
 use flexlog_protocol::record::headers::put_header;
 
@@ -26,6 +30,20 @@ pub(crate) const PRODUCER: &str = "kafka.producer";
 pub(crate) const NO_TIMESTAMP: i64 = -1;
 /// Small headers share allocations of this size.
 const SHARED_BYTES: usize = 4096;
+
+/// Gives a produced record's key and null value the headers of a policy too, unless the client has sent those.
+pub(crate) fn with_policy_headers(record: &Record, policy: &Compaction) -> Result<Record, RecordError> {
+    let has = |name: &str| record.headers().any(|(own, _)| own == name);
+    let mut headers = Vec::new();
+    if has(KEY) && !has(&policy.key_header) {
+        headers.push((policy.key_header.as_str(), record.header(KEY)));
+    }
+    headers.extend(record.headers());
+    if has(NULL_VALUE) && !has(&policy.tombstone_header) {
+        headers.push((policy.tombstone_header.as_str(), None));
+    }
+    record.clone().with_headers(headers)
+}
 
 /// Collects the headers of one record.
 #[derive(Default)]
@@ -83,5 +101,42 @@ impl RecordBuilder {
         };
         self.headers.clear();
         headers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Fields<'a> = (Option<&'a str>, Option<&'a str>, Vec<&'a str>);
+
+    fn fetched<'a>(record: &'a Record, policy: &Compaction) -> Fields<'a> {
+        let record = KafkaRecord::of_owned(record).mapped_by(policy);
+        let text = |bytes: &'a [u8]| str::from_utf8(bytes).unwrap();
+        (record.key.map(text), record.value.map(text), record.headers().map(|(name, _)| text(name)).collect())
+    }
+
+    #[test]
+    fn a_record_has_one_key_and_value_under_any_policy() {
+        for (key_header, tombstone_header) in [("id", "gone"), (KEY, "gone"), ("id", NULL_VALUE)] {
+            let policy = Compaction::with_headers(key_header, tombstone_header);
+            for value in [Some("a"), Some(""), None] {
+                let native = policy.record("k", value.map(Bytes::from)).unwrap();
+                let (key, fetched_value, _) = fetched(&native, &policy);
+                assert_eq!((key, fetched_value), (Some("k"), value));
+
+                for own in [vec![], vec!["other"], vec!["id"]] {
+                    let mut builder = RecordBuilder::default();
+                    builder.key(b"k");
+                    for name in &own {
+                        builder.header(name, Some(b"k".as_slice()));
+                    }
+                    let produced = builder.finish(value.map(Bytes::from), 5).unwrap();
+                    let stored = with_policy_headers(&produced, &policy).unwrap();
+                    assert_eq!((policy.key(&stored), policy.is_tombstone(&stored)), (Some(&b"k"[..]), value.is_none()));
+                    assert_eq!((fetched(&stored, &policy), stored.time()), ((Some("k"), value, own), produced.time()));
+                }
+            }
+        }
     }
 }

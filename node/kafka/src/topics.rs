@@ -1,5 +1,6 @@
 //! The gateway's cache of topics, and their changes. Each change is one operation, which the log makes atomic.
 
+mod copies;
 mod store;
 mod topic;
 
@@ -19,6 +20,7 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
+use self::copies::Copies;
 use self::store::Store;
 pub(crate) use self::topic::{Topic, check_count, check_name};
 use crate::Node;
@@ -62,6 +64,7 @@ pub(crate) fn define(count: u32, config: &TopicConfig) -> Result<Definition> {
 }
 
 pub(crate) struct Topics {
+    pub copies: Copies,
     store: Store,
     cached: RefCell<HashMap<String, Rc<Topic>>>,
     /// The names of the cached topics, and of those that were listed lately.
@@ -74,7 +77,7 @@ pub(crate) struct Topics {
 impl Topics {
     pub fn new(client: Client, node: Arc<dyn Node>) -> Rc<Self> {
         let (cached, names, failed_search, last_serial) = Default::default();
-        Rc::new(Self { store: Store::new(client, node), cached, names, failed_search, last_serial })
+        Rc::new(Self { copies: Copies::new(client.clone()), store: Store::new(client, node), cached, names, failed_search, last_serial })
     }
 
     /// Lists all topics, without caching them.
@@ -285,10 +288,10 @@ impl Topics {
         Ok((topic, is_new))
     }
 
-    /// Creates a topic with the default settings, unless it exists.
+    /// Creates a topic without a retention, unless it exists.
     pub async fn ensure(&self, caller: &Client, name: &str, count: u32) -> Result<Rc<Topic>> {
         charge(caller, name).await?;
-        Ok(self.create(name, define(count, &TopicConfig::default())?).await?.0)
+        Ok(self.create(name, define(count, &TopicConfig::implicit())?).await?.0)
     }
 
     /// Applies `edit` to the current definition, and again after a conflict. It returns whether to store the result.

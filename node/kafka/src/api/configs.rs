@@ -6,7 +6,7 @@ use flexlog_protocol::topic::{Definition, Description};
 
 use super::each;
 use crate::Right;
-use crate::config::{Setting, TopicConfig, check_retention};
+use crate::config::{MIN_IN_SYNC, Setting, TopicConfig, check_retention};
 use crate::error::{Code, Error, Result};
 use crate::session::Session;
 use crate::topics::{Topic, charge};
@@ -97,6 +97,10 @@ async fn configure(
         return Err(Code::INVALID_REQUEST.because(format_args!("the request names {twice} twice: name it once")));
     }
     charge(session.caller()?.client().await?, name).await?;
+    for (_, _, value) in changes.iter().filter(|(name, operation, _)| name == MIN_IN_SYNC && *operation == SET) {
+        let config = topic_config(&[(MIN_IN_SYNC.to_owned(), value.clone())])?;
+        session.gateway.topics.copies.check_setting(config.min_in_sync()).await?;
+    }
     let edit = |_: &Topic, definition: &mut Definition| {
         let mut config = TopicConfig::of(definition);
         if !is_incremental {

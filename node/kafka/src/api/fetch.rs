@@ -147,7 +147,7 @@ async fn open(session: &Session, key: &TopicKey, name: &str, wanted: &Wanted, ve
         }
     };
     let codec = if version >= WITH_ZSTD { topic.codec() } else { topic.codec().without_zstd() };
-    Ok(Part::new(kept, wanted.max_bytes, codec))
+    Ok(Part::new(kept, wanted.max_bytes, codec, topic.mapped_policy()))
 }
 
 /// Finds the partition's end, by which consumers know whether they have read everything, and keeps its reader.

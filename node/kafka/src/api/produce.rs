@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use flexlog_client::Record;
+use flexlog_client::{Compaction, Record};
 use flexlog_service::share::Reservation;
 use futures::future::LocalBoxFuture;
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
@@ -20,7 +20,7 @@ use crate::producer::parts::Part;
 use crate::producer::target::{Source, Target, Terms};
 use crate::producer::transactional::Membership;
 use crate::producer::{IdempotentAppend, plain, random_id, throttle};
-use crate::record::{KEY, KafkaRecord, NO_TIMESTAMP, NULL_VALUE};
+use crate::record::{KEY, KafkaRecord, NO_TIMESTAMP};
 use crate::session::Session;
 use crate::transaction::state::Producer;
 use crate::wire::{ByTopic, Decoded, Reader};
@@ -51,6 +51,8 @@ struct Entry<'a> {
     terms: Terms,
     /// The transactional id, and since when this gateway has all changes of it.
     transaction: Option<&'a (String, Result<std::time::Instant>)>,
+    /// Whether its producer has set `acks=all`.
+    needs_all_replicas: bool,
     topic: &'a str,
     index: i32,
     /// The indexes of the records for which the batch is refused.
@@ -104,7 +106,7 @@ pub(crate) async fn start(
         let mut started = Vec::with_capacity(partitions.len());
         for (index, bytes) in partitions {
             let mut entry =
-                Entry { source, terms, transaction: transaction.as_ref(), topic: &name, index, invalid: Vec::new() };
+                Entry { source, terms, transaction: transaction.as_ref(), needs_all_replicas: acks == -1, topic: &name, index, invalid: Vec::new() };
             let task = entry.start(bytes, &allowed).await;
             started.push((index, task, entry.invalid));
         }
@@ -237,18 +239,22 @@ impl Entry<'_> {
             let why = format!("a batch of {size} bytes exceeds max.message.bytes of the topic '{name}': send less");
             return Err(Code::MESSAGE_TOO_LARGE.because(why));
         }
+        if self.needs_all_replicas {
+            gateway.topics.copies.check_batch(name, topic.min_in_sync()).await?;
+        }
         let partition = gateway.topics.open(&topic, index as u32).await?;
         let appender = caller.appender(&partition).await?;
         let mut memory = caller.shares.batches.wait_for(batch.memory_bound() + TASK_BYTES).await;
         // A transaction changes the first record later.
         let (codec, compresses) = (topic.codec(), !gateway.config.is_alone && transaction.is_none());
+        let policy = topic.mapped_policy();
         let (parts, bytes) = if batch.is_compressed() {
             // Codecs would delay all other connections.
-            spawn_blocking(move || decode(batch, codec, compresses.then_some(size)))
+            spawn_blocking(move || decode(batch, codec, policy.as_deref(), compresses.then_some(size)))
                 .await
                 .map_err(Error::unavailable)??
         } else {
-            decode(batch, codec, None)?
+            decode(batch, codec, policy.as_deref(), None)?
         };
         if let Some(memory) = &mut memory {
             memory.shrink_to(bytes + TASK_BYTES);
@@ -292,9 +298,13 @@ impl Entry<'_> {
         )))
     }
 
-    /// Compaction by another header than Kafka's key allows records without any key, but none whose key it would ignore.
+    /// Compaction by another header than Kafka's key allows records without any key, but none with two.
     fn require_keys(&mut self, parts: &[Part], header: &str) -> Result<()> {
-        if !self.find_invalid(parts, |it| it.header(header).is_none() && (header == KEY || it.header(KEY).is_some())) {
+        let is_invalid = |record: &Record| match record.header(KEY) {
+            Some(key) => record.header(header) != Some(key),
+            None => header == KEY,
+        };
+        if !self.find_invalid(parts, is_invalid) {
             return Ok(());
         }
         let topic = self.topic;
@@ -302,8 +312,8 @@ impl Entry<'_> {
             format!("the topic '{topic}' is compacted: give each record a key")
         } else {
             format!(
-                "the topic '{topic}' is compacted by the header '{header}', not by Kafka's keys: send that header, or \
-                 run `flexlog color set {topic} --compact --key-header {KEY} --tombstone-header {NULL_VALUE}`"
+                "the topic '{topic}' keeps keys in the header '{header}', and a record's key differs from that header: \
+                 send only one of them"
             )
         }))
     }
@@ -311,10 +321,13 @@ impl Entry<'_> {
 
 /// Returns a batch's appends, and the memory that they take. They are compressed for the replicas if the batch's
 /// `compressed_size` shows that this saves an eighth.
-fn decode(batch: Batch, codec: Codec, compressed_size: Option<usize>) -> Result<(Vec<Part>, usize)> {
+fn decode(batch: Batch, codec: Codec, policy: Option<&Compaction>, compressed_size: Option<usize>) -> Result<(Vec<Part>, usize)> {
     let noted = if let Codec::AsSent { .. } = codec { batch.compression } else { None };
     let max_record_bytes = batch.max_marked_bytes();
-    let (records, mut memory) = batch.decode()?;
+    let (records, mut memory) = match policy {
+        Some(policy) => batch.decode_for(policy)?,
+        None => batch.decode()?,
+    };
     let plain_size = || records.iter().map(Record::read_len).sum::<usize>();
     let is_compressible = compressed_size.is_some_and(|size| size < plain_size() / 8 * 7);
     let mut parts = Part::split(records, noted, max_record_bytes);

@@ -33,8 +33,8 @@ struct NewTopic {
     name: String,
     partitions: i32,
     replicas: i16,
-    /// The indexes of partitions that are assigned to brokers. The log places replicas itself.
-    assigned: Vec<i32>,
+    /// The index and the number of brokers of each assigned partition. The log places replicas itself.
+    assigned: Vec<(i32, usize)>,
     configs: Vec<(String, Option<String>)>,
 }
 
@@ -46,13 +46,18 @@ impl NewTopic {
             }
             return if self.partitions == DEFAULT { Ok(default) } else { check_count(self.partitions) };
         }
-        let mut indexes = self.assigned.clone();
+        let mut indexes = Vec::from_iter(self.assigned.iter().map(|(index, _)| *index));
         indexes.sort_unstable();
         if self.partitions != DEFAULT || !indexes.iter().copied().eq(0..indexes.len() as i32) {
             let why = "give either a number of partitions, or an assignment for each partition from 0 on";
             return Err(Code::INVALID_REPLICA_ASSIGNMENT.because(why));
         }
         check_count(indexes.len() as i32)
+    }
+
+    fn replication_factor(&self) -> u64 {
+        let assigned = self.assigned.iter().map(|(_, brokers)| *brokers as u64);
+        assigned.chain(u64::try_from(self.replicas).ok()).max().unwrap_or(1)
     }
 
     async fn create(&self, session: &Session, only_validates: bool) -> Result<(Uuid, u32, TopicConfig)> {
@@ -66,6 +71,8 @@ impl NewTopic {
         }
         let (count, config) = (self.partitions(gateway.config.partitions)?, topic_config(&self.configs)?);
         let definition = define(count, &config)?;
+        gateway.topics.copies.check_factor(self.replication_factor()).await?;
+        gateway.topics.copies.check_setting(config.min_in_sync()).await?;
         if definition.labels.contains_key(flexlog_protocol::compaction::POLICY_LABEL) {
             session.authorize(Right::Trim, "kafka-trim", name)?;
         }
@@ -92,7 +99,7 @@ pub(super) async fn create(session: &Session, r: &mut Reader, w: &mut Writer) ->
             name: r.string()?,
             partitions: r.i32()?,
             replicas: r.i16()?,
-            assigned: r.array(|r| Ok((r.i32()?, r.values(Reader::i32)?).0))?,
+            assigned: r.array(|r| Ok((r.i32()?, r.values(Reader::i32)?.len())))?,
             configs: r.array(|r| Ok((r.string()?, r.nullable_string()?)))?,
         })
     })?;
@@ -120,9 +127,10 @@ pub(super) async fn create(session: &Session, r: &mut Reader, w: &mut Writer) ->
     Ok(())
 }
 
-async fn grow(session: &Session, name: &str, count: i32, only_validates: bool) -> Result<()> {
+async fn grow(session: &Session, name: &str, count: i32, factor: u64, only_validates: bool) -> Result<()> {
     session.authorize(Right::Manage, "kafka-configure", name)?;
     charge(session.caller()?.client().await?, name).await?;
+    session.gateway.topics.copies.check_factor(factor).await?;
     let is_retry = Cell::new(false);
     let edit = |topic: &Topic, definition: &mut Definition| {
         let (count, present) = (check_count(count)?, topic.partitions());
@@ -142,16 +150,16 @@ async fn grow(session: &Session, name: &str, count: i32, only_validates: bool) -
 
 pub(super) async fn create_partitions(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let topics = r.array(|r| {
-        let (name, count, _assignments) = (r.string()?, r.i32()?, r.array(|r| r.values(Reader::i32))?);
-        Ok((name, count))
+        let (name, count, assignments) = (r.string()?, r.i32()?, r.array(|r| r.values(Reader::i32))?);
+        Ok((name, count, assignments.iter().map(Vec::len).max().unwrap_or(1) as u64))
     })?;
     let (_timeout, only_validates) = (r.i32()?, r.bool()?);
-    let once = named_once(topics.iter().map(|(name, _)| name));
+    let once = named_once(topics.iter().map(|(name, ..)| name));
     let mut outcomes = Vec::new();
-    for (name, count) in &topics {
+    for (name, count, factor) in &topics {
         let grown = async {
             once(name)?;
-            grow(session, name, *count, only_validates).await
+            grow(session, name, *count, *factor, only_validates).await
         };
         outcomes.push((name, grown.await.map_err(|error| error.retried_as(Code::REQUEST_TIMED_OUT))));
     }

@@ -1,7 +1,7 @@
 //! Decodes the batches that producers send.
 
 use bytes::Bytes;
-use flexlog_client::Record;
+use flexlog_client::{Compaction, Record};
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_protocol::transaction::NOTE_BYTES;
@@ -10,7 +10,7 @@ use super::compression::Compression;
 use super::{CRC_END, FORMAT, FORMAT_AT, HEADER_BYTES, LENGTH_END, MAX_BATCH_BYTES, batch_too_large};
 use crate::error::{Code, Error, Malformed, Result};
 use crate::producer::{MARK_HEADER_BYTES, Sequence};
-use crate::record::RecordBuilder;
+use crate::record::{RecordBuilder, with_policy_headers};
 use crate::wire::{Decoded, Reader, varint};
 
 /// The most records of a batch.
@@ -84,6 +84,28 @@ impl Batch {
         MAX_RECORD_BYTES - MARK_HEADER_BYTES - if self.is_transactional { NOTE_BYTES } else { 0 }
     }
 
+    fn max_record_bytes(&self) -> usize {
+        if self.sequence.is_some() { self.max_marked_bytes() } else { MAX_RECORD_BYTES }
+    }
+
+    /// Like [`Batch::decode`], and gives each record the headers of a policy.
+    pub fn decode_for(self, policy: &Compaction) -> Result<(Vec<Record>, usize)> {
+        let limit = self.max_record_bytes();
+        let (mut records, mut memory) = self.decode()?;
+        let mut added_bytes = 0;
+        for record in &mut records {
+            let mapped = with_policy_headers(record, policy).ok().filter(|it| it.read_len() <= limit);
+            let mapped = mapped.ok_or_else(|| record_too_large(limit))?;
+            added_bytes += mapped.read_len() - record.read_len();
+            if added_bytes > MAX_BATCH_BYTES {
+                return Err(batch_too_large());
+            }
+            *record = mapped;
+        }
+        memory += added_bytes;
+        Ok((records, memory))
+    }
+
     /// An upper bound of the memory that decoding takes, in bytes.
     pub fn memory_bound(&self) -> usize {
         // A decompressor keeps a window beside its output. Headers are copied, and grow up to fourfold.
@@ -98,7 +120,7 @@ impl Batch {
             Some(compression) => compression.decompress(&self.body)?.into(),
             None => self.body.clone(),
         };
-        let limit = if self.sequence.is_some() { self.max_marked_bytes() } else { MAX_RECORD_BYTES };
+        let limit = self.max_record_bytes();
         let mut rest = &body[..];
         let mut builder = RecordBuilder::default();
         let mut records = Vec::with_capacity(self.count.min(body.len()));

@@ -1,7 +1,9 @@
 //! Encodes blocks of the log as the batches that consumers fetch, in one pass and with one copy.
 
+use std::sync::Arc;
+
 use bytes::{BufMut as _, Bytes};
-use flexlog_client::{Block, RecordRef, SeqNum};
+use flexlog_client::{Block, Compaction, RecordRef, SeqNum};
 use flexlog_protocol::checksum::crc32c;
 
 use super::codec::{Codec, NOTE_EVERY_BYTES, Sent};
@@ -79,7 +81,7 @@ impl Run {
     }
 }
 
-/// An upper bound of the bytes that a record adds to a batch.
+/// An upper bound of the bytes that a record adds to a batch, apart from a key that it has as a header too.
 pub(crate) fn record_size(record: RecordRef<'_>) -> usize {
     record.payload().len() + record.encoded_headers().len() + RECORD_OVERHEAD_BYTES
 }
@@ -91,6 +93,8 @@ pub(crate) struct Draft {
     runs: Vec<Run>,
     size: usize,
     codec: Codec,
+    /// See [`KafkaRecord::mapped_by`].
+    policy: Option<Arc<Compaction>>,
 }
 
 impl Draft {
@@ -98,11 +102,11 @@ impl Draft {
 
     /// A batch that only moves a consumer past `offset`. An empty one would not move librdkafka's position.
     pub fn marker(offset: i64) -> Self {
-        Self { base_offset: offset, runs: Vec::new(), size: Self::MARKER_BYTES, codec: Codec::Fixed(None) }
+        Self { base_offset: offset, runs: Vec::new(), size: Self::MARKER_BYTES, codec: Codec::Fixed(None), policy: None }
     }
 
     /// Adds a run to a partition's batches. Offsets must ascend.
-    pub fn add(drafts: &mut Vec<Self>, run: Run, codec: Codec) {
+    pub fn add(drafts: &mut Vec<Self>, run: Run, codec: Codec, policy: Option<&Arc<Compaction>>) {
         let size = run.size();
         if let Some(last) = drafts.last_mut()
             && !last.runs.is_empty()
@@ -112,7 +116,7 @@ impl Draft {
             last.size += size;
             last.runs.push(run);
         } else {
-            drafts.push(Self { base_offset: run.first_offset, runs: vec![run], size, codec });
+            drafts.push(Self { base_offset: run.first_offset, runs: vec![run], size, codec, policy: policy.cloned() });
         }
     }
 
@@ -141,7 +145,10 @@ impl Draft {
         batch.resize(HEADER_BYTES, 0);
         for run in &self.runs {
             for (offset, record) in run.records() {
-                let record = KafkaRecord::of(record);
+                let mut record = KafkaRecord::of(record);
+                if let Some(policy) = &self.policy {
+                    record = record.mapped_by(policy);
+                }
                 sent.add(offset, record.producer);
                 largest_timestamp = largest_timestamp.max(record.timestamp);
                 let time_delta = record.timestamp.wrapping_sub(base_timestamp);

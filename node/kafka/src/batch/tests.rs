@@ -27,7 +27,7 @@ fn batches_of(mut block: Block, run_bytes: usize, compression: Option<Compressio
     while let Some(first) = block.first() {
         let run = Run::take(&mut block, first.counter().into(), run_bytes).unwrap();
         bound += run.size();
-        Draft::add(&mut drafts, run, Codec::Fixed(compression));
+        Draft::add(&mut drafts, run, Codec::Fixed(compression), None);
     }
     let batches = Vec::from_iter(drafts.iter().map(|draft| draft.encode().to_vec()));
     assert!(batches.concat().len() <= bound);

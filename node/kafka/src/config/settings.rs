@@ -8,6 +8,7 @@ pub(super) const DELETE_RETENTION: &str = "delete.retention.ms";
 pub(super) const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
 pub(super) const MAX_LAG: &str = "max.compaction.lag.ms";
 pub(super) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+pub(crate) const MIN_IN_SYNC: &str = "min.insync.replicas";
 pub(super) const MIN_LAG: &str = "min.compaction.lag.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const RETENTION_MS: &str = "retention.ms";
@@ -44,8 +45,9 @@ pub(super) const SETTINGS: &[Known] = &[
     ("compression.zstd.level", "3", Kind::Ignored),
     (DELETE_RETENTION, "86400000", Kind::Number(0)),
     ("file.delete.delay.ms", "0", Kind::Ignored),
-    ("flush.messages", "1", Kind::Ignored),
-    ("flush.ms", "0", Kind::Ignored),
+    // Every batch is flushed before it is acknowledged, which meets any value of these two.
+    ("flush.messages", "1", Kind::Number(0)),
+    ("flush.ms", "0", Kind::Number(0)),
     ("follower.replication.throttled.replicas", "", Kind::IgnoredList),
     ("index.interval.bytes", "4096", Kind::Ignored),
     ("leader.replication.throttled.replicas", "", Kind::IgnoredList),
@@ -61,7 +63,7 @@ pub(super) const SETTINGS: &[Known] = &[
     ("message.timestamp.type", "CreateTime", Kind::Fixed("LogAppendTime")),
     (DIRTY_RATIO, "0.5", Kind::Ratio),
     (MIN_LAG, "0", Kind::Number(0)),
-    ("min.insync.replicas", "1", Kind::Ignored),
+    (MIN_IN_SYNC, "1", Kind::Number(1)),
     ("preallocate", "false", Kind::Ignored),
     ("remote.log.copy.disable", "false", Kind::Ignored),
     ("remote.log.delete.on.disable", "false", Kind::Ignored),

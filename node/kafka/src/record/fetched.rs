@@ -1,6 +1,6 @@
 //! A record of the log as Kafka's clients see it.
 
-use flexlog_client::{Record, RecordRef};
+use flexlog_client::{Compaction, Record, RecordRef};
 use flexlog_protocol::{UnixNanos, transaction};
 
 use super::{KEY, NO_TIMESTAMP, NULL_VALUE, PREFIX, PRODUCER, TIMESTAMP};
@@ -27,6 +27,8 @@ pub(crate) struct KafkaRecord<'a> {
     pub producer: Option<&'a [u8]>,
     /// The encoded headers, if any is the client's own.
     headers: &'a [u8],
+    /// The indexes of the headers that the gateway has added for a policy.
+    copies: [Option<usize>; 2],
 }
 
 impl<'a> KafkaRecord<'a> {
@@ -42,7 +44,7 @@ impl<'a> KafkaRecord<'a> {
     #[inline]
     fn new(payload: &'a [u8], headers: &'a [u8], time: Option<UnixNanos>) -> Self {
         let timestamp = if time.is_some() { (UnixNanos::to_raw(time) / 1_000_000) as i64 } else { NO_TIMESTAMP };
-        let mut view = Self { key: None, value: Some(payload), timestamp, producer: None, headers: &[] };
+        let mut view = Self { key: None, value: Some(payload), timestamp, producer: None, headers: &[], copies: [None; 2] };
         for (name, value) in headers_in(headers) {
             if name == KEY.as_bytes() {
                 view.key = value;
@@ -61,9 +63,30 @@ impl<'a> KafkaRecord<'a> {
         view
     }
 
+    /// Takes the key and the null value also from the headers that a policy names. A writer's own headers stay.
+    pub fn mapped_by(mut self, policy: &Compaction) -> Self {
+        let headers = self.headers;
+        let last = |wanted: &str| {
+            let named = headers_in(headers).enumerate().filter(|(_, (name, _))| *name == wanted.as_bytes());
+            named.last().map(|(index, (_, value))| (index, value))
+        };
+        if let Some((index, key)) = last(&policy.key_header) {
+            let is_copy = last(KEY).is_some_and(|(own, own_key)| index < own && own_key == key);
+            self.copies[0] = is_copy.then_some(index);
+            self.key = self.key.or(key);
+        }
+        if let Some((index, _)) = last(&policy.tombstone_header) {
+            self.copies[1] = last(NULL_VALUE).is_some_and(|(own, _)| own < index).then_some(index);
+            self.value = self.value.filter(|value| !value.is_empty());
+        }
+        self
+    }
+
     #[inline]
     pub fn headers(&self) -> impl Iterator<Item = Header<'a>> + use<'a> {
-        headers_in(self.headers).filter_map(|(name, value)| match name.strip_prefix(PREFIX.as_bytes()) {
+        let copies = self.copies;
+        let own = headers_in(self.headers).enumerate().filter(move |(index, _)| !copies.contains(&Some(*index)));
+        own.filter_map(|(_, (name, value))| match name.strip_prefix(PREFIX.as_bytes()) {
             Some(rest) if rest.starts_with(PREFIX.as_bytes()) => Some((rest, value)),
             Some(_)
                 if [KEY, NULL_VALUE, TIMESTAMP, PRODUCER, transaction::HEADER].map(str::as_bytes).contains(&name) =>

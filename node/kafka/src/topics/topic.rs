@@ -4,9 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
-use flexlog_client::{ClusterId, Labels};
+use flexlog_client::{ClusterId, Compaction, Labels};
 use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 use flexlog_protocol::topic::{DELETING_LABEL, ID_LABEL, TopicRecord, is_partition, partitions};
 use uuid::{Builder, Uuid};
@@ -16,6 +17,7 @@ use crate::config::{CODEC_LABEL, CODECS, ORIGIN_LABEL, TopicConfig, check_space}
 use crate::error::{Code, Result};
 use crate::internal;
 use crate::partition::Partition;
+use crate::record::{KEY, NULL_VALUE};
 
 /// Kafka's limit. It leaves room for the suffix of a partition.
 const MAX_NAME_BYTES: usize = 249;
@@ -57,7 +59,8 @@ pub(crate) struct Topic {
     id: Uuid,
     count: u32,
     max_batch_bytes: u64,
-    key_header: Option<String>,
+    min_in_sync: u64,
+    compaction: Option<Arc<Compaction>>,
     codec: Codec,
     timestamp_skew: Option<RangeInclusive<i64>>,
 }
@@ -93,7 +96,8 @@ impl Topic {
             id: Builder::from_random_bytes(std::array::from_fn(|at| hash.as_bytes()[at])).into_uuid(),
             count: partitions(labels),
             max_batch_bytes: config.max_batch_bytes(),
-            key_header: config.key_header(),
+            min_in_sync: config.min_in_sync(),
+            compaction: config.compaction().map(Arc::new),
             timestamp_skew: config.timestamp_skew(),
             shared: Rc::new(shared),
             name,
@@ -139,9 +143,19 @@ impl Topic {
         self.max_batch_bytes
     }
 
+    /// See [`TopicConfig::min_in_sync`].
+    pub fn min_in_sync(&self) -> u64 {
+        self.min_in_sync
+    }
+
     /// The header by which it is compacted.
     pub fn key_header(&self) -> Option<&str> {
-        self.key_header.as_deref()
+        self.compaction.as_ref().map(|policy| policy.key_header.as_str())
+    }
+
+    /// Its compaction policy, if that names other headers than Kafka's, so that keys and tombstones must be mapped.
+    pub fn mapped_policy(&self) -> Option<Arc<Compaction>> {
+        self.compaction.clone().filter(|policy| policy.key_header != KEY || policy.tombstone_header != NULL_VALUE)
     }
 
     pub fn codec(&self) -> Codec {

@@ -4,9 +4,11 @@
 //! principal has places for that. Any other is polled, and subscribes for one request when it is behind: a *turn*.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use flexlog_client::Compaction;
 use flexlog_service::share::{Reservation, Share};
 use tokio::time::{Instant, timeout_at};
 
@@ -37,6 +39,7 @@ pub(super) struct Part {
     pub failure: Option<Error>,
     max_bytes: usize,
     codec: Codec,
+    policy: Option<Arc<Compaction>>,
     has_turn: bool,
     /// It takes no more records in this response.
     is_done: bool,
@@ -65,7 +68,7 @@ impl Budget<'_> {
 }
 
 impl Part {
-    pub fn new(kept: Kept, max_bytes: usize, codec: Codec) -> Self {
+    pub fn new(kept: Kept, max_bytes: usize, codec: Codec, policy: Option<Arc<Compaction>>) -> Self {
         Self {
             kept,
             drafts: Vec::new(),
@@ -73,6 +76,7 @@ impl Part {
             failure: None,
             max_bytes,
             codec,
+            policy,
             has_turn: false,
             is_done: false,
             is_crowded_out: false,
@@ -103,7 +107,7 @@ impl Part {
             let size = match within_step(reader.take(granted)).await {
                 Ok(Some(run)) => {
                     let size = run.size();
-                    Draft::add(&mut self.drafts, run, self.codec);
+                    Draft::add(&mut self.drafts, run, self.codec, self.policy.as_ref());
                     size
                 }
                 Ok(None) => {
