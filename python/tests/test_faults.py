@@ -54,6 +54,18 @@ def test_a_retry_appends_once(proxy: Proxy, log: Log, fault: Fault) -> None:
         log.append("other", idempotency_key="mine")
 
 
+def test_a_retry_of_an_atomic_append_appends_once(proxy: Proxy, log: Log) -> None:
+    other = f"{log.name}/other"
+    with Client(proxy.url) as client, Client(proxy.url, idempotent=True) as idempotent:
+        proxy.faults += [Fault()]
+        first = client.append_atomic({log.name: ["a"], other: ["b"]}, idempotency_key="mine")
+        proxy.faults += [Fault()]
+        second = idempotent.append_atomic({log.name: ["c"], other: ["d"]})
+        assert not proxy.faults
+        assert texts(client.color(other)) == ["b", "d"]
+    assert [record.number for record in log.records()] == first[log.name] + second[log.name]
+
+
 def test_an_append_without_a_key_is_not_sent_again(proxy: Proxy, log: Log) -> None:
     with Client(proxy.url) as client:
         proxy.faults += [Fault()]

@@ -4,9 +4,10 @@ import { parseAddresses } from "./address.js";
 import { interruptible } from "./cancellation.js";
 import { type Color, decodeColor } from "./colors.js";
 import { Connection, type Logger } from "./connection.js";
-import { type RequestOptions, checkMembers, checkText, checkTraceparent, entriesOf } from "./input.js";
+import { type RequestOptions, checkKey, checkMembers, checkText, checkTraceparent, entriesOf } from "./input.js";
 import type { Json } from "./json.js";
 import { Log } from "./log.js";
+import { randomKey } from "./random.js";
 import { type Batch, decodeNumbers, encodeBatch } from "./records.js";
 import { type ApiRequest, ClusterCheck } from "./request.js";
 import { IS_BROWSER } from "./shared/runtime.js";
@@ -46,6 +47,8 @@ export interface ColorsOptions extends RequestOptions {
 }
 
 export interface AtomicOptions extends RequestOptions {
+  /** A repetition with this key appends nothing and returns the same numbers, so the client retries a lost answer. */
+  idempotencyKey?: string | undefined;
   /** A W3C trace context to keep with the records. */
   traceparent?: string | undefined;
 }
@@ -125,13 +128,14 @@ export class Client {
   /**
    * Appends a batch to each of several colors, by their names: every reader finds all of the records, or none.
    *
-   * Each color must be on one shard. There is no idempotency key for this, so a lost answer is `OutcomeUnknown`.
+   * Each color must be on one shard.
    */
   async appendAtomic<Name extends string>(
     batches: Readonly<Record<Name, Batch>>,
     options: AtomicOptions = {},
   ): Promise<Record<Name, SeqNum[]>> {
-    checkMembers(options, ["traceparent", "signal"], "appendAtomic");
+    checkMembers(options, ["idempotencyKey", "traceparent", "signal"], "appendAtomic");
+    const key = checkKey(options.idempotencyKey) ?? (this.#isIdempotent ? randomKey() : undefined);
     const parts = entriesOf<string, Batch>(batches, "the batches of appendAtomic").map(([name, batch]) => ({
       color: checkText(name, "the name of a color"),
       records: encodeBatch(batch),
@@ -139,9 +143,9 @@ export class Client {
     const request: ApiRequest = {
       method: "POST",
       path: "/v1/atomic",
-      headers: { traceparent: checkTraceparent(options.traceparent) },
+      headers: { "idempotency-key": key, traceparent: checkTraceparent(options.traceparent) },
       body: JSON.stringify({ parts }),
-      isUnsafeToRepeat: true,
+      isUnsafeToRepeat: key === undefined,
       signal: options.signal,
     };
     const decode = (json: Json) => parts.map(({ color }, index) => [color, decodeNumbers(json.parts[index])]);

@@ -93,7 +93,8 @@ export function notFlexLog(url: string, status: number, cause?: unknown): FlexLo
 function adviceInDoubt(request: ApiRequest, key: string | undefined): string {
   if (key !== undefined) return `It may have been appended: repeat it with idempotencyKey "${key}" to append it once`;
   if (!request.isUnsafeToRepeat) return "It may have taken effect, and is safe to repeat";
-  if (!/\/(?:records|batch)$/.test(request.path)) return "It may have taken effect: check before repeating it";
+  const isAppend = /\/(?:records|batch)$|^\/v1\/atomic$/.test(request.path);
+  if (!isAppend) return "It may have taken effect: check before repeating it";
   return "It may have been appended: read before repeating it. With an idempotencyKey the client would retry";
 }
 

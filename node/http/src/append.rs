@@ -18,6 +18,7 @@ use crate::call::{self, BYTE_ORDER_MARK, Call, Query};
 use crate::caller::Missing;
 use crate::idempotency;
 use crate::json::{self, Data, Header, NewRecord, Number};
+use crate::late;
 use crate::precondition::{self, Precondition};
 use crate::problem::{Code, Problem};
 
@@ -114,6 +115,13 @@ struct Attributes {
 pub(crate) struct Outcome {
     pub(crate) first: SeqNum,
     pub(crate) is_replay: bool,
+}
+
+fn with_replay_header(mut response: Response, is_replay: bool) -> Response {
+    if is_replay {
+        response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
+    }
+    response
 }
 
 /// Parses the parameter `header`.
@@ -264,11 +272,7 @@ impl Append {
                 let Outcome { first, is_replay } = self.send(&call).await?;
                 (AppendedMany::new(first, self.records.len() as u32), is_replay)
             };
-            let mut response = call.answer(&answer(appended))?;
-            if is_replay {
-                response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
-            }
-            Ok(response)
+            Ok(with_replay_header(call.answer(&answer(appended))?, is_replay))
         });
         task.await.unwrap_or_else(|error| {
             let mut problem = Problem::new(Code::FAILED, error);
@@ -284,16 +288,19 @@ impl Append {
         let names_a_record = |condition: &Condition| matches!(condition, Condition::Tag { last: Some(_), .. });
         let must_exist = self.conditions.iter().any(names_a_record) || call.precondition() != Precondition::Nothing;
         let missing = if must_exist { Missing::Fail } else { Missing::Create };
-        call.caller.writer().await?.with(call.color(), missing, |log| self.to(log, call)).await
+        let writer = call.caller.writer().await?;
+        late::check(call)?;
+        writer.with(call.color(), missing, |log| self.to(log, call)).await
     }
 
     async fn to(&self, log: Log, call: &Call) -> Result<Outcome, Problem> {
         match &self.key {
             None => {
                 crate::rate::announce(&call.caller, &log, &self.records).await?;
+                late::check(call)?;
                 Ok(Outcome { first: self.submit(&log, &self.records).await?, is_replay: false })
             }
-            Some(key) => idempotency::append(&call.caller, self, key, &log).await,
+            Some(key) => idempotency::append(call, self, key, &log).await,
         }
     }
 

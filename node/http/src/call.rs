@@ -12,14 +12,14 @@ use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use flexlog_client::{Log, SeqNum, Tag};
-use flexlog_service::http::server::Connection;
+use flexlog_service::http::server::{Connection, Receipt};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
 use crate::caller::Caller;
-use crate::precondition;
 use crate::problem::{Code, Problem};
 use crate::share::{Buffer, Reservation};
+use crate::{late, precondition};
 
 /// The UTF-8 byte order mark, which some programs write before text.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -38,6 +38,7 @@ pub(crate) struct Admitted {
 
 pub(crate) struct Call {
     admitted: Admitted,
+    pub(crate) receipt: Receipt,
     head: Parts,
     /// The path parameters.
     path: Vec<String>,
@@ -58,10 +59,13 @@ impl<S: Sync + Send> FromRequest<S> for Call {
         let (mut head, _) = request.into_parts();
         let path = Path::from_request_parts(&mut head, state).await;
         let Path(path) = path.map_err(|_| Problem::bad_request("the path is not UTF-8 when it is percent-decoded"))?;
-        let admitted = head.extensions.remove();
-        let admitted = admitted.ok_or_else(|| Problem::new(Code::FAILED, "the route is outside of /v1"))?;
-        let call = Self { admitted, head, path };
+        let parts = head.extensions.remove().zip(head.extensions.remove());
+        let (admitted, receipt) = parts.ok_or_else(|| Problem::new(Code::FAILED, "the route is outside of /v1"))?;
+        let call = Self { admitted, receipt, head, path };
         precondition::check(&call, &call.head.method).await?;
+        if !call.head.method.is_safe() {
+            late::check(&call)?;
+        }
         Ok(call)
     }
 }

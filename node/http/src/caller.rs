@@ -36,6 +36,8 @@ const SMALL_APPEND_BYTES: usize = 32 << 10;
 /// A caller's bytes of larger appends in flight. Together with all small ones, this stays below the 32 MiB at which the
 /// client applies backpressure without ordering.
 const LARGE_APPENDS_BYTES: usize = 12 << 20;
+/// A caller's concurrent atomic appends with keys. Each waits for those before it, and readers abort a slow one.
+const MAX_KEYED_ATOMIC_APPENDS: usize = 8;
 /// How long a request waits for its turn.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -112,6 +114,7 @@ impl Callers {
                 scans: Semaphore::new(MAX_SCANS),
                 streamed_scans: Semaphore::new(MAX_STREAMED_SCANS),
                 large_appends: Semaphore::new(LARGE_APPENDS_BYTES),
+                keyed_atomic_appends: Semaphore::new(MAX_KEYED_ATOMIC_APPENDS),
             }))
         };
         let caller = tokio::time::timeout(QUEUE_TIMEOUT, self.known.get_or_insert_async(&key(token), new)).await;
@@ -187,6 +190,7 @@ pub(crate) struct Caller {
     scans: Semaphore,
     pub(crate) streamed_scans: Semaphore,
     large_appends: Semaphore,
+    keyed_atomic_appends: Semaphore,
 }
 
 impl Caller {
@@ -238,6 +242,10 @@ impl Caller {
         }
         drop(permit);
         open.await
+    }
+
+    pub(crate) async fn turn_to_check_atomic_key(&self) -> Result<SemaphorePermit<'_>, Problem> {
+        turn(&self.keyed_atomic_appends, 1, "atomic appends with keys").await
     }
 
     pub(crate) async fn turn_to_append(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>, Problem> {

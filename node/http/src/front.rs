@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::call::{Admitted, Call, Query};
 use crate::caller::{Callers, MAX_REQUESTS};
+use crate::late::promptly;
 use crate::problem::{Code, Problem};
 use crate::{Config, Limits, Node, OPENAPI, append, body, colors, cors, follow, metrics, path, read};
 
@@ -27,7 +28,10 @@ fn routes() -> Router {
         .route("/v1/colors", get(colors::list))
         .route(
             "/v1/colors/{color}",
-            get(colors::get).put(colors::create).patch(colors::set_retention).delete(colors::delete),
+            get(colors::get)
+                .put(|call: Call| promptly(call, colors::create))
+                .patch(|call: Call| promptly(call, colors::set_retention))
+                .delete(|call: Call| promptly(call, colors::delete)),
         )
         .route("/v1/colors/{color}/records", post(append::one).get(read::page))
         .route("/v1/colors/{color}/records/{number}", get(read::one))
@@ -35,8 +39,8 @@ fn routes() -> Router {
         .route("/v1/colors/{color}/batch", post(append::batch))
         .route("/v1/colors/{color}/tail", get(read::tail))
         .route("/v1/colors/{color}/follow", get(follow::follow))
-        .route("/v1/colors/{color}/trim", post(colors::trim))
-        .route("/v1/colors/{color}/labels", post(colors::replace_labels))
+        .route("/v1/colors/{color}/trim", post(|call: Call| promptly(call, colors::trim)))
+        .route("/v1/colors/{color}/labels", post(|call: Call| promptly(call, colors::replace_labels)))
         .route("/v1/atomic", post(append::atomic::append))
         .route("/v1/status", get(status))
         .route(OPENAPI_PATH, get(async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI)))

@@ -14,6 +14,8 @@
 //!
 //! A key that has outlived its lifetime has no slot. Its records keep the tag, but no longer make a request a retry.
 
+pub(crate) mod atomic;
+
 use flexlog_client::{AppendError, Color, Condition, Log, PrevOutcome, ReadOutcome, Record, SeqNum, SpentTags, Tag};
 use flexlog_protocol::limits::{BASE_TAGS, MAX_TAG_BYTES, MAX_TOKEN_BYTES};
 pub(crate) use flexlog_protocol::quota::KEY_PREFIX as PREFIX;
@@ -21,9 +23,10 @@ use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, PRODU
 use quick_cache::sync::Cache;
 
 use crate::append::{Append, Outcome};
+use crate::call::Call;
 use crate::caller::Caller;
 use crate::problem::{Code, Problem};
-use crate::rate;
+use crate::{late, rate};
 
 const MAX_KEY_BYTES: usize = 255;
 /// The length of the tags of keys and digests.
@@ -58,7 +61,8 @@ impl Default for Keys {
 }
 
 /// Appends the records, unless their key has appended them before.
-pub(crate) async fn append(caller: &Caller, append: &Append, key: &Tag, log: &Log) -> Result<Outcome, Problem> {
+pub(crate) async fn append(call: &Call, append: &Append, key: &Tag, log: &Log) -> Result<Outcome, Problem> {
+    let caller = &*call.caller;
     if log.color().is_wide() {
         // The color may have been moved to one shard, or deleted, which any request reveals.
         match log.tail().await.map_err(Problem::from) {
@@ -85,6 +89,7 @@ pub(crate) async fn append(caller: &Caller, append: &Append, key: &Tag, log: &Lo
     let records = if has_digest { keyed.with_digest()? } else { append.records.clone() };
     let mut is_first_attempt = true;
     loop {
+        late::check(call)?;
         let (met, failed) = match append.submit(log, &records).await {
             Ok(first) => return Ok(Outcome { first, is_replay: false }),
             Err(failed @ AppendError::ConditionFailed { last, .. }) => (last, failed),

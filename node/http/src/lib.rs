@@ -22,6 +22,7 @@ mod follow;
 mod front;
 mod idempotency;
 mod json;
+mod late;
 #[doc(hidden)]
 pub mod metrics;
 mod names;

@@ -13,11 +13,11 @@ use flexlog_protocol::compaction::{self, Compaction};
 use flexlog_protocol::labels;
 use flexlog_protocol::topic::{Definition, ID_LABEL, SETTING_PREFIX};
 
-pub(crate) use self::settings::{CODECS, MIN_IN_SYNC};
 use self::settings::{
     CLEANUP_POLICY, COMPRESSION, DELETE_RETENTION, DIRTY_RATIO, FOREVER, Kind, MAX_LAG, MAX_MESSAGE_BYTES, MIN_LAG,
     RETENTION_BYTES, RETENTION_MS, SETTINGS, TIME_AFTER, TIME_BEFORE, TIME_DIFFERENCE, items,
 };
+pub(crate) use self::settings::{CODECS, MIN_IN_SYNC};
 use crate::error::{Code, Result};
 use crate::record::{KEY, NULL_VALUE};
 

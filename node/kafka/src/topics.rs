@@ -77,7 +77,14 @@ pub(crate) struct Topics {
 impl Topics {
     pub fn new(client: Client, node: Arc<dyn Node>) -> Rc<Self> {
         let (cached, names, failed_search, last_serial) = Default::default();
-        Rc::new(Self { copies: Copies::new(client.clone()), store: Store::new(client, node), cached, names, failed_search, last_serial })
+        Rc::new(Self {
+            copies: Copies::new(client.clone()),
+            store: Store::new(client, node),
+            cached,
+            names,
+            failed_search,
+            last_serial,
+        })
     }
 
     /// Lists all topics, without caching them.

@@ -8,6 +8,7 @@ mod docs;
 mod followers;
 mod headers;
 mod keys;
+mod late;
 mod ports;
 mod rights;
 mod shippers;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 
 mod atomic;
+mod atomic_keys;
 mod bad_input;
 mod builder;
 #[cfg(feature = "quic")]

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 
 from ._connection import ClusterCheck, Connection, Request
 from ._io import AsyncIo, Io
-from ._log import AsyncLog, trace_headers
+from ._log import AsyncLog, append_request
 from ._values import Color, Data, NewRecord, Record, SeqNum, batch_to_json, color_of, numbers_of
 
 
@@ -60,14 +60,18 @@ class AsyncClient:
                 return
 
     async def append_atomic(
-        self, parts: Mapping[str, Iterable[Data | NewRecord | Record]], *, traceparent: str | None = None
+        self,
+        parts: Mapping[str, Iterable[Data | NewRecord | Record]],
+        *,
+        idempotency_key: str | None = None,
+        traceparent: str | None = None,
     ) -> dict[str, list[SeqNum]]:
         """Appends a batch to each of several colors, by their names: every reader finds all of the records, or none.
 
-        Each color must be on one shard. There is no idempotency key for this, so a lost answer is `OutcomeUnknown`.
+        Each color must be on one shard. The options are as for `append`.
         """
-        body = {"parts": [{"color": name, "records": batch_to_json(records)} for name, records in parts.items()]}
-        request = Request("POST", "/v1/atomic", headers=trace_headers(traceparent), json=body, is_idempotent=False)
+        request = append_request("/v1/atomic", [], idempotency_key, self._idempotent, traceparent)
+        request.json = {"parts": [{"color": name, "records": batch_to_json(records)} for name, records in parts.items()]}
         return dict(zip(parts, map(numbers_of, (await self._connection.call(request))["parts"]), strict=True))
 
     async def status(self) -> dict[str, Any]:

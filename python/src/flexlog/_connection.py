@@ -243,7 +243,7 @@ def _in_doubt(request: Request, last: Error) -> Error:
         step = f"It may have been appended: repeat it with idempotency_key={key!r}, and it is in the log once"
     elif request.is_idempotent:
         step = "It may have taken effect, and is safe to repeat"
-    elif request.path.endswith(("/records", "/batch")):
+    elif request.path.endswith(("/records", "/batch")) or request.path == "/v1/atomic":
         step = "It may have been appended: read before repeating it. With an idempotency_key the client would retry"
     else:
         step = "It may have taken effect: check before repeating it"

@@ -5,7 +5,7 @@ import json
 import math
 import re
 import uuid
-from collections.abc import AsyncGenerator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from datetime import datetime, timedelta
 from types import EllipsisType
@@ -141,12 +141,7 @@ class AsyncLog:
         for tag, last in (if_last or {}).items():
             name = values.to_bytes(tag)
             query.append(("if_none", name) if last is None else ("if_last", name + f"={_number(last)}".encode()))
-        headers = trace_headers(traceparent)
-        if key is None and self._idempotent:
-            key = uuid.uuid4().hex
-        if key is not None:
-            headers["Idempotency-Key"] = _header("idempotency_key", key)
-        return Request("POST", f"{self._path}/{route}", query, headers, is_idempotent=key is not None)
+        return append_request(f"{self._path}/{route}", query, key, self._idempotent, traceparent)
 
     async def read(self, number: SeqNum | str) -> Record:
         """The record with this number. Raises `NoSuchRecord` or `Trimmed` if there is none."""
@@ -396,7 +391,18 @@ class AsyncLog:
         return await self._connection.call(Request("GET", self._path + route, list(query.items())))
 
 
-def trace_headers(traceparent: str | None) -> dict[str, str]:
+def append_request(
+    path: str, query: Sequence[tuple[str, object]], key: str | None, idempotent: bool, traceparent: str | None
+) -> Request:
+    headers = _trace_headers(traceparent)
+    if key is None and idempotent:
+        key = uuid.uuid4().hex
+    if key is not None:
+        headers["Idempotency-Key"] = _header("idempotency_key", key)
+    return Request("POST", path, query, headers, is_idempotent=key is not None)
+
+
+def _trace_headers(traceparent: str | None) -> dict[str, str]:
     headers: dict[str, str] = {}
     if traceparent:
         headers["traceparent"] = _header("traceparent", traceparent)

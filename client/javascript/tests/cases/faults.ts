@@ -76,12 +76,22 @@ export const FAULTS: Cases = {
     }
   },
 
+  async "a retry of an atomic append appends once"(kit) {
+    const other = `${kit.log.name}/other`;
+    for (const idempotent of [false, true]) {
+      const client = kit.connect({ url: kit.setup.urls.proxy, idempotent });
+      await kit.remote("addFaults", { kind: "cut", text: '{"' });
+      await client.appendAtomic({ [kit.log.name]: ["a"], [other]: ["b"] }, idempotent ? {} : { idempotencyKey: "k" });
+    }
+    assert.deepEqual(await texts(kit.log.records()), ["a", "a"]);
+  },
+
   async "a write that is unsafe to repeat is not sent again"(kit) {
     const client = kit.connect({ url: kit.setup.urls.proxy, idempotent: false });
     const log = client.color(kit.log.name);
     await kit.remote("addFaults", { kind: "cut", text: '{"' }, BAD_GATEWAY, BAD_GATEWAY);
     await fails(log.append("a"), OutcomeUnknown, /With an idempotencyKey/);
-    await fails(client.appendAtomic({ [log.name]: ["b"] }), OutcomeUnknown, /check before repeating/);
+    await fails(client.appendAtomic({ [log.name]: ["b"] }), OutcomeUnknown, /With an idempotencyKey/);
     assert.deepEqual(await texts(log.records()), ["a", "b"]);
     await kit.remote("addFaults", BAD_GATEWAY);
     await fails(log.delete(), OutcomeUnknown);

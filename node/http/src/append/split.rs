@@ -49,7 +49,7 @@ async fn send_with_retries(part: &Append, call: &Call) -> Result<SeqNum, Problem
     let started = Instant::now();
     loop {
         match part.send(call).await {
-            Err(problem) if problem.is_retryable && started.elapsed() < RETRY_TIMEOUT => {
+            Err(problem) if problem.is_retryable && !call.receipt.is_late() && started.elapsed() < RETRY_TIMEOUT => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             result => return result.map(|outcome| outcome.first),

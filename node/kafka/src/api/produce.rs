@@ -105,8 +105,15 @@ pub(crate) async fn start(
         };
         let mut started = Vec::with_capacity(partitions.len());
         for (index, bytes) in partitions {
-            let mut entry =
-                Entry { source, terms, transaction: transaction.as_ref(), needs_all_replicas: acks == -1, topic: &name, index, invalid: Vec::new() };
+            let mut entry = Entry {
+                source,
+                terms,
+                transaction: transaction.as_ref(),
+                needs_all_replicas: acks == -1,
+                topic: &name,
+                index,
+                invalid: Vec::new(),
+            };
             let task = entry.start(bytes, &allowed).await;
             started.push((index, task, entry.invalid));
         }
@@ -321,7 +328,12 @@ impl Entry<'_> {
 
 /// Returns a batch's appends, and the memory that they take. They are compressed for the replicas if the batch's
 /// `compressed_size` shows that this saves an eighth.
-fn decode(batch: Batch, codec: Codec, policy: Option<&Compaction>, compressed_size: Option<usize>) -> Result<(Vec<Part>, usize)> {
+fn decode(
+    batch: Batch,
+    codec: Codec,
+    policy: Option<&Compaction>,
+    compressed_size: Option<usize>,
+) -> Result<(Vec<Part>, usize)> {
     let noted = if let Codec::AsSent { .. } = codec { batch.compression } else { None };
     let max_record_bytes = batch.max_marked_bytes();
     let (records, mut memory) = match policy {

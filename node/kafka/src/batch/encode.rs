@@ -102,7 +102,13 @@ impl Draft {
 
     /// A batch that only moves a consumer past `offset`. An empty one would not move librdkafka's position.
     pub fn marker(offset: i64) -> Self {
-        Self { base_offset: offset, runs: Vec::new(), size: Self::MARKER_BYTES, codec: Codec::Fixed(None), policy: None }
+        Self {
+            base_offset: offset,
+            runs: Vec::new(),
+            size: Self::MARKER_BYTES,
+            codec: Codec::Fixed(None),
+            policy: None,
+        }
     }
 
     /// Adds a run to a partition's batches. Offsets must ascend.

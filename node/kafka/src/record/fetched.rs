@@ -44,7 +44,8 @@ impl<'a> KafkaRecord<'a> {
     #[inline]
     fn new(payload: &'a [u8], headers: &'a [u8], time: Option<UnixNanos>) -> Self {
         let timestamp = if time.is_some() { (UnixNanos::to_raw(time) / 1_000_000) as i64 } else { NO_TIMESTAMP };
-        let mut view = Self { key: None, value: Some(payload), timestamp, producer: None, headers: &[], copies: [None; 2] };
+        let mut view =
+            Self { key: None, value: Some(payload), timestamp, producer: None, headers: &[], copies: [None; 2] };
         for (name, value) in headers_in(headers) {
             if name == KEY.as_bytes() {
                 view.key = value;

@@ -43,8 +43,8 @@ use self::handler::BoxResponse;
 pub use self::handler::{Handler, after_upgrade};
 use self::linger::Lingering;
 pub use self::receipt::Receipt;
-use super::origin::{KnownHosts, Policy, Refusal, is_on_loopback};
 use super::freeze::Freezes;
+use super::origin::{KnownHosts, Policy, Refusal, is_on_loopback};
 use super::{health, response};
 
 /// How long open requests may continue after shutdown begins.
@@ -232,7 +232,8 @@ async fn serve_with<S>(
     take_slot: fn(usize) -> Option<S>,
     stopped: impl Future<Output = ()>,
 ) {
-    let shared = Arc::new(Shared { config, handler, closing, is_full: AtomicBool::new(false), freezes: Arc::default() });
+    let shared =
+        Arc::new(Shared { config, handler, closing, is_full: AtomicBool::new(false), freezes: Arc::default() });
     let config = &shared.config;
     let shutdown = watch::Sender::new(());
     let mut stopped = pin!(stopped);
