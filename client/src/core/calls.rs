@@ -10,10 +10,10 @@ use uuid::Uuid;
 use flexlog_protocol::api::{Answer, Failure, FailureCode, Request, RequestId};
 use flexlog_protocol::{Time, Token};
 
-use super::NEVER;
 use super::backoff::Backoff;
 use super::nodes::{NodeId, Routing, To};
 use super::settling::InDoubt;
+use super::{Core, NEVER};
 
 /// The initial and maximum delay before a node that is not ready is asked again, in microseconds.
 const RETRY_MICROS: (u64, u64) = (2_000, 200_000);
@@ -307,6 +307,11 @@ impl<C> Calls<C> {
         waiters
     }
 
+    fn cancel(&mut self, id: RequestId) {
+        self.open.remove(&id);
+        self.retain_later(|_| true);
+    }
+
     /// Hedges the calls at a node with the next tick.
     pub(super) fn doubt(&mut self, now: Time, node: NodeId) {
         for call in self.open.values_mut().filter(|call| call.node == node && call.hedge_after().is_some()) {
@@ -381,6 +386,13 @@ impl<C> Calls<C> {
                 into.push(call.request.clone());
             }
         }
+    }
+}
+
+impl<A, C, S> Core<A, C, S> {
+    /// Forgets a call whose caller has left, so that it is not sent again. A copy that was sent may still take effect.
+    pub fn cancel_call(&mut self, id: RequestId) {
+        self.calls.cancel(id);
     }
 }
 

@@ -59,6 +59,27 @@ impl std::fmt::Debug for Handle {
     }
 }
 
+struct CancelOnDrop<'a> {
+    handle: &'a Handle,
+    call: Option<RequestId>,
+}
+
+impl CancelOnDrop<'_> {
+    fn disarm(mut self) {
+        self.call = None;
+    }
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = self.call
+            && !self.handle.is_inherited()
+        {
+            self.handle.input(|state| state.core.cancel_call(id));
+        }
+    }
+}
+
 impl Drop for Handle {
     fn drop(&mut self) {
         self.release();
@@ -340,15 +361,24 @@ impl Handle {
         }
     }
 
-    /// Starts a call eagerly, so that many can be in flight before the first is awaited.
+    /// Starts a call eagerly, so that many can be in flight before the first is awaited. Dropping a call about the
+    /// metadata cancels it: a server takes a repetition for proof that the caller still waits.
     pub(crate) fn call(
         &self,
         deadline: Time,
         to: To,
         request: impl FnOnce(RequestId) -> Request,
     ) -> impl Future<Output = Result<Answer, CallError>> {
-        let answer = self.start_call(deadline, to, request);
-        async { self.outcome_of(answer.await) }
+        let mut cancel = CancelOnDrop { handle: self, call: None };
+        let answer = self.start_call(deadline, to, |id| {
+            cancel.call = (to == To::Home).then_some(id);
+            request(id)
+        });
+        async move {
+            let answer = answer.await;
+            cancel.disarm();
+            self.outcome_of(answer)
+        }
     }
 
     /// Like [`Handle::call`], for a caller that stores the pending answer.
