@@ -171,12 +171,6 @@ impl Session {
         self.fence.arrival.set(self.gateway.config.freezes.arrival());
     }
 
-    /// Like [`Fence::check_follows`], for what is stored in `kafka.groups`. A gateway cannot tell the age of what it
-    /// has read at its start, which precedes the requests that it executes.
-    pub fn check_follows_stored(&self, changed_at: Instant) -> Result<()> {
-        if changed_at <= self.gateway.groups.store.loaded_at() { Ok(()) } else { self.fence.check_follows(changed_at) }
-    }
-
     /// Whether the gateway has lost its place among the brokers since the connection began.
     pub fn is_expelled(&self) -> bool {
         let Some(brokers) = self.gateway.brokers.as_ref().filter(|brokers| brokers.has_joined()) else { return false };

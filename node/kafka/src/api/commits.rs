@@ -64,7 +64,7 @@ async fn store(
         let change = change(changes.clone())?;
         if committer == Committer::Participant {
             for time in sent_at() {
-                session.check_follows_stored(time)?;
+                session.fence.check_follows(time)?;
             }
         }
         Ok(change)

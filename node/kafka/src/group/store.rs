@@ -3,7 +3,7 @@
 //! Each of them is a tag, and each append is conditional on the tag's last number. So a change is stored only if its writer
 //! has seen all earlier ones, whichever gateways take themselves for the coordinator.
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Ref, RefCell};
 use std::time::{Duration, Instant, SystemTime};
 
 use flexlog_client::{AppendError, Client, Condition, Event, Log, PrevOutcome, Record, SeqNum, Tag};
@@ -132,14 +132,12 @@ pub(crate) struct Store {
     state: RefCell<State>,
     /// All records below this number are applied. `None` while the state is being read from the start.
     applied: watch::Sender<Option<SeqNum>>,
-    /// When the state was last read from the start.
-    loaded_at: Cell<Instant>,
 }
 
 impl Store {
     pub fn new(client: Client) -> Self {
         let (log, found, state, applied) = Default::default();
-        Self { client, log, found, state, applied, loaded_at: Cell::new(Instant::now()) }
+        Self { client, log, found, state, applied }
     }
 
     /// The borrow must not be held across an await.
@@ -150,10 +148,6 @@ impl Store {
     /// Whether the state is whole, if possibly a moment old.
     pub fn is_loaded(&self) -> bool {
         self.applied.borrow().is_some()
-    }
-
-    pub fn loaded_at(&self) -> Instant {
-        self.loaded_at.get()
     }
 
     async fn open(&self, creates: bool) -> Result<Option<Log>> {
@@ -226,8 +220,8 @@ impl Store {
         let mut events = log.subscribe(SeqNum::MIN);
         let (mut next, mut end) = (SeqNum::MIN, end_of(log).await?);
         loop {
-            if next >= end && self.applied.send_replace(Some(next)).is_none() {
-                self.loaded_at.set(Instant::now());
+            if next >= end {
+                self.applied.send_replace(Some(next));
             }
             next = match events.next().await.ok_or_else(|| Error::unavailable("the subscription has ended"))?? {
                 Event::Record { number, record } => {

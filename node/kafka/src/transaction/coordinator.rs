@@ -269,7 +269,7 @@ impl Session {
             };
             // Only its age tells a late request without an epoch from that of a successor.
             if given.is_none() && aborted.get() != Some(transaction.producer) {
-                self.check_follows_stored(learned.producer)?;
+                self.fence.check_follows(learned.producer)?;
             }
             let next = transaction.clone().init(given, timeout_ms, new_id)?;
             aborted.set(next.outcome_to_apply().map(|_| next.producer).or(aborted.get()));
@@ -284,7 +284,7 @@ impl Session {
             let extended = transaction.clone().extend(producer, unix_millis(), &add)?;
             // A late request would begin a transaction that nobody ends, and whose timeout fences the producer.
             if extended != *transaction {
-                self.check_follows_stored(learned.transaction)?;
+                self.fence.check_follows(learned.transaction)?;
             }
             Ok(extended)
         };

@@ -269,6 +269,7 @@ fn a_restore_continues_a_transaction_with_its_state_and_aborts_it_without() {
     until("the records without a transaction are aborted", || consume(&partial, true) == ["behind"]);
     assert_eq!(consume(&whole, true), [""; 0]);
     producer.kafka = whole.connect();
+    assert_eq!(producer.kafka.committed("g", "t"), Ok(-1), "the gateway has read the restored transactions");
     producer.send(["more"]);
     producer.end(true).unwrap();
     for number in 0..40 {
