@@ -613,9 +613,9 @@ impl<A, C, S: Clone> Core<A, C, S> {
     fn on_notice(&mut self, now: Time, notice: &AppendNotice) {
         if notice.refusal() != Some(AccessRefusal::OverLimit) {
             self.moves.on_denial(now, notice.color);
-        } else if let Some(prefix) = notice.limited_prefix() {
+        } else if let Some(scope) = notice.limited_scope() {
             for session in self.sessions.values_mut().filter(|session| session.binds(notice.color)) {
-                self.has_new_delay |= session.on_delay(prefix);
+                self.has_new_delay |= session.on_delay(&scope);
             }
         }
     }

@@ -1,7 +1,10 @@
-//! The messages of access control.
+//! The messages of access control, and the scopes of roles and limits.
+
+mod scope;
 
 use bytes::Bytes;
 
+pub use self::scope::{Scope, partition_of};
 use crate::ids::Color;
 
 /// The longest token, in bytes.

@@ -1,6 +1,6 @@
 //! The messages and tag prefixes for rate limits and tag slots, shared by clients, servers and replicas.
 
-pub use crate::wire::text::{limited_prefix, over_limit_text, prefix_subject_text, retry_after_secs, retry_after_text};
+pub use crate::wire::text::{limited_scope, over_limit_text, retry_after_secs, retry_after_text, scope_subject_text};
 use crate::{Color, Lsn, Tag, Token};
 
 /// The prefix of all tags that belong to idempotency keys. Nodes forget them when their records are trimmed.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU64;
 
+pub use flexlog_protocol::access::Scope;
 use serde::{Deserialize, Serialize};
 use unicode_normalization::UnicodeNormalization as _;
 
@@ -25,12 +26,12 @@ pub const NODE: &str = "node";
 pub const ADMIN: &str = "admin";
 /// The maximum number of tokens. With the next two limits it keeps the policy below etcd's limit of 1.5 MiB.
 pub const MAX_TOKENS: usize = 2048;
-/// The maximum number of principal and prefix pairs with roles.
+/// The maximum number of principal and scope pairs with roles.
 pub const MAX_GRANTS: usize = 1024;
-/// The maximum number of principals and prefixes with limits.
+/// The maximum number of principals and scopes with limits.
 pub const MAX_LIMITS: usize = 256;
 
-/// What a principal may do with the colors of a prefix.
+/// What a principal may do with the colors of a scope.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -60,8 +61,8 @@ impl fmt::Display for Role {
     }
 }
 
-/// Roles by color name prefix. The empty prefix matches all colors.
-pub type Grants = BTreeMap<String, BTreeSet<Role>>;
+/// Roles by the colors that they apply to.
+pub type Grants = BTreeMap<Scope, BTreeSet<Role>>;
 
 /// The stored attributes of an access token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -75,7 +76,7 @@ pub struct TokenRecord {
     pub expires: Option<u64>,
 }
 
-/// The limits of a principal, or of all users of a prefix together, at each process.
+/// The limits of a principal, or of all users of a scope together, at each process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limit {
@@ -95,15 +96,16 @@ pub struct Limit {
 pub enum Subject {
     /// One principal, across all colors.
     Principal(String),
-    /// The colors with a prefix, across all principals.
-    Prefix(String),
+    /// The colors of a scope, across all principals.
+    #[serde(rename = "prefix")]
+    Colors(Scope),
 }
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Principal(name) => write!(f, "principal '{name}'"),
-            Self::Prefix(prefix) => f.write_str(&flexlog_protocol::quota::prefix_subject_text(prefix)),
+            Self::Colors(scope) => f.write_str(&flexlog_protocol::quota::scope_subject_text(scope)),
         }
     }
 }

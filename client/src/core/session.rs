@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 #[cfg(test)]
 use flexlog_planted::planted_bug;
+use flexlog_protocol::access::Scope;
 use flexlog_protocol::api::{Answer, Request};
 use rustc_hash::FxHashSet;
 use uuid::Uuid;
@@ -43,8 +44,8 @@ const RETRY_MICROS: (u64, u64) = (1_000, 200_000);
 const PROBE_MICROS: u64 = 5_000_000;
 /// How long a node may take to open a session before another is asked, in microseconds.
 const OPENING_MICROS: u64 = 2_000_000;
-/// The most limited prefixes that a session remembers.
-const MAX_PREFIXES: usize = 64;
+/// The most limited scopes that a session remembers.
+const MAX_SCOPES: usize = 64;
 /// The limits of merged appends. Beyond them little is saved, and a read of one record has more to skip.
 const MAX_MERGED_RECORDS: usize = 64;
 const MAX_MERGED_BYTES: u64 = 64 << 10;
@@ -119,8 +120,8 @@ pub(super) struct ShardSession<A> {
     probe_at: Time,
     /// The probe, and the lanes that it still has to go to.
     probe: Option<(Arc<Append>, Vec<bool>)>,
-    /// The prefixes whose rate limits have delayed its appends since it was last idle.
-    limited_prefixes: Vec<String>,
+    /// The scopes whose rate limits have delayed its appends since it was last idle.
+    limited_scopes: Vec<Scope>,
     /// An extra session was refused since this one was last idle.
     pub replaces_extras: bool,
 }
@@ -148,7 +149,7 @@ impl<A> ShardSession<A> {
             retry_due: vec![false; location.lanes.len()],
             probe_at: NEVER,
             probe: None,
-            limited_prefixes: Vec::new(),
+            limited_scopes: Vec::new(),
             replaces_extras: false,
         }
     }
@@ -206,23 +207,23 @@ impl<A> ShardSession<A> {
         self.has_color(color) || self.windows().any(|window| window.is_in_doubt(color))
     }
 
-    /// Records that the rate limit of `prefix` delays its appends. Returns whether that is new.
-    pub(super) fn on_delay(&mut self, prefix: &str) -> bool {
-        let known = &mut self.limited_prefixes;
-        let is_new = known.len() < MAX_PREFIXES && known.iter().all(|other| other != prefix);
+    /// Records that the rate limit of `scope` delays its appends. Returns whether that is new.
+    pub(super) fn on_delay(&mut self, scope: &Scope) -> bool {
+        let known = &mut self.limited_scopes;
+        let is_new = known.len() < MAX_SCOPES && known.iter().all(|other| other != scope);
         if is_new {
-            known.push(prefix.to_owned());
+            known.push(scope.clone());
         }
         is_new
     }
 
     pub(super) fn is_delayed(&self) -> bool {
-        !self.limited_prefixes.is_empty() && self.open() > 0
+        !self.limited_scopes.is_empty() && self.open() > 0
     }
 
     /// Whether it waits for a limit that also applies to the color `name`.
     pub(super) fn is_delayed_for(&self, name: &str) -> bool {
-        self.is_delayed() && self.limited_prefixes.iter().any(|prefix| name.starts_with(prefix))
+        self.is_delayed() && self.limited_scopes.iter().any(|scope| scope.covers_as_partition(name))
     }
 
     /// Takes the appends of a session that could not be opened. Returns false if they must follow open ones there.
@@ -240,7 +241,7 @@ impl<A> ShardSession<A> {
     /// Queues an append, and assigns its index.
     pub(super) fn submit(&mut self, queued: Queued<A>) {
         if self.open() == 0 {
-            self.limited_prefixes.clear();
+            self.limited_scopes.clear();
             self.replaces_extras = false;
         }
         self.ledger.bytes += open_cost(&queued.job.records);

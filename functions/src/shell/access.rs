@@ -1,7 +1,7 @@
 //! Who may use a worker's routes: tokens of the log, and requests that other sites make a browser send.
 //!
-//! Rights are roles on names below the application's, which need not be colors. A role applies to the names that begin
-//! with its prefix, so these roles give no access to the application's own color.
+//! Rights are roles on names below the application's, which need not be colors. They give no access to the
+//! application's own color, whereas a role on the name `APP` allows all that they do.
 //!
 //! | role | name | allows |
 //! |---|---|---|
@@ -22,6 +22,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use flexlog_client::ClientBuilder;
+use flexlog_protocol::access::Scope;
 use flexlog_protocol::exposure::Unprotected;
 use flexlog_service::http::origin::{Policy, is_on_loopback};
 
@@ -162,11 +163,24 @@ impl FromRequestParts<Functions> for Caller {
     }
 }
 
+/// Whether a scope has the routes `APP/KIND/` or `APP/KIND/FUNCTION/`. A name must be `APP`, `APP/KIND` or
+/// `APP/KIND/FUNCTION`.
+fn has_routes(scope: &Scope, application: &str, routes: &str) -> bool {
+    if !scope.is_exact() {
+        return scope.covers(routes);
+    }
+    let Some(rest) = routes.strip_prefix(scope.text()).and_then(|rest| rest.strip_prefix('/')) else { return false };
+    let Some(below) = scope.text().strip_prefix(application) else { return false };
+    // The name of a function may have slashes.
+    rest.is_empty() || below.matches('/').count() <= 1
+}
+
 impl Caller {
-    fn require(&self, roles: &[&str], name: &str) -> Result<(), Refusal> {
-        let Some(principal) = self.principal.as_ref().filter(|principal| !principal.has_any(roles, name)) else {
+    fn require(&self, functions: &Functions, roles: &[&str], name: &str) -> Result<(), Refusal> {
+        let Some(principal) = &self.principal else { return Ok(()) };
+        if principal.scopes(roles).any(|scope| has_routes(scope, &functions.application, name)) {
             return Ok(());
-        };
+        }
         let role = roles[0];
         if principal.is_anonymous() {
             return Err(unauthenticated(&format!("this needs a token with the role {role} on '{name}'")));
@@ -174,28 +188,29 @@ impl Caller {
         let principal = &principal.name;
         let why = format!(
             "permission denied: '{principal}' lacks the role {role} on '{name}'. An admin can run `flexlog role grant \
-             {principal} {role} PREFIX` with that name, or the beginning of it"
+             {principal} {role} {name}`"
         );
         Err(Refusal::new(StatusCode::FORBIDDEN, why))
     }
 
     pub fn require_admin(&self, functions: &Functions, method: &Method) -> Result<(), Refusal> {
         let roles: &[_] = if method.is_safe() { &["read", "append"] } else { &["append"] };
-        self.require(roles, &format!("{}/admin/", functions.application))
+        self.require(functions, roles, &format!("{}/admin/", functions.application))
     }
 
     pub fn require_for_function(&self, functions: &Functions, action: Action, function: &str) -> Result<(), Refusal> {
         if self.principal.is_none() {
             return Ok(());
         }
-        self.require(action.roles(), &format!("{}{function}/", action.prefix(&functions.application)))
+        self.require(functions, action.roles(), &format!("{}{function}/", action.prefix(&functions.application)))
     }
 
     /// Requires the right for the call's function. A call whose function is not known needs it for all functions.
     pub async fn require_for_call(&self, functions: &Functions, action: Action, id: Id) -> Result<(), Refusal> {
         let prefix = action.prefix(&functions.application);
-        let Err(refusal) = self.require(action.roles(), &prefix) else { return Ok(()) };
-        if !self.principal.as_ref().is_some_and(|principal| principal.has_any_below(action.roles(), &prefix)) {
+        let Err(refusal) = self.require(functions, action.roles(), &prefix) else { return Ok(()) };
+        let is_below = |scope: &Scope| scope.text().starts_with(&prefix);
+        if !self.principal.as_ref().is_some_and(|principal| principal.scopes(action.roles()).any(is_below)) {
             return Err(refusal);
         }
         match functions.engine.function_of(id).await? {
@@ -245,4 +260,20 @@ fn check_origin(request: &Parts, policy: &Policy) -> Result<(), Refusal> {
                    `Content-Type: application/json` through a proxy that answers CORS preflights";
         Refusal::new(StatusCode::FORBIDDEN, why)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_has_the_routes_of_its_application_kind_or_function() {
+        let has = |scope: &str| has_routes(&scope.parse().unwrap(), "eu/bank", "eu/bank/call/pay/all/");
+        for scope in ["eu/bank", "eu/bank/call", "eu/bank/call/pay/all", "eu/bank/call/", "eu/bank/call/pa*", "eu/"] {
+            assert!(has(scope), "{scope}");
+        }
+        for scope in ["eu", "eu/ban", "eu/bank/call/pa", "eu/bank/call/pay", "eu/bank/admin"] {
+            assert!(!has(scope), "{scope}");
+        }
+    }
 }

@@ -133,8 +133,8 @@ pub(crate) async fn run(command: RightsCommand) -> Result<(), Stop> {
                 true => format!("rights are on, and you are '{}'", principal.escape_debug()),
                 false => "rights are off: everybody who can connect may do everything".to_owned(),
             }];
-            lines.extend(rows.iter().map(|row| format!("  {} on {}*", row.roles_text(), row.prefix)));
-            let roles: Vec<_> = rows.iter().map(|row| json!({ "prefix": row.prefix, "roles": row.roles })).collect();
+            lines.extend(rows.iter().map(|row| format!("  {} on {}", row.roles_text(), row.scope)));
+            let roles: Vec<_> = rows.iter().map(role::Row::json).collect();
             common.output().result(&json!({ "rights": is_on, "principal": principal, "roles": roles }), lines)
         }
     }
@@ -230,6 +230,12 @@ pub(super) async fn policy(common: &Common) -> Result<Policy, Stop> {
 /// Makes a change, and waits until every process enforces it. Returns the policy's version.
 pub(super) async fn change(common: &Common, change: Change) -> Result<u64, Stop> {
     let client = common.connect().await?;
+    // A node of 0.1.3 would refuse an exact name without saying why.
+    if change.check_level(0).is_err()
+        && let Ok(levels) = Cluster::new(client.clone(), Client::builder()).levels().await
+    {
+        change.check_level(levels.program)?;
+    }
     // List them first, since the change may revoke this command's own rights.
     let processes = Processes::of(&client).await;
     let was_missing = version_if_missing(&client, &change).await.is_some();

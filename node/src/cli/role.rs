@@ -5,8 +5,9 @@ use std::num::NonZeroU64;
 
 use clap::{Args, Subcommand};
 use flexlog_server::access::audit::roles_text;
+use flexlog_server::access::command::Command;
 use flexlog_text::amount;
-use flexlog_tree_config::access::{Change, Limit, Role, Subject};
+use flexlog_tree_config::access::{Change, Limit, Policy, Role, Scope, Subject};
 use serde_json::json;
 
 use super::amount::of_bytes;
@@ -15,9 +16,9 @@ use super::{Common, Stop, rights};
 /// Commands of `flexlog role`.
 #[derive(Subcommand)]
 pub(crate) enum RoleCommand {
-    /// Grant a principal roles on the colors with a prefix.
+    /// Grant a principal roles on a color, or on the colors with a prefix.
     Grant(GrantArgs),
-    /// Revoke roles that were granted on this prefix, and close the principal's connections.
+    /// Revoke roles that were granted on this name or prefix, and close the principal's connections.
     Revoke(GrantArgs),
     /// List the granted roles.
     #[command(alias = "ls")]
@@ -32,9 +33,8 @@ pub(crate) struct GrantArgs {
     /// A comma-separated list of read, append, trim and admin.
     #[arg(value_parser = roles)]
     roles: BTreeSet<Role>,
-    /// The prefix of the color names, such as shop/; '*' for all colors.
-    #[arg(value_parser = prefix)]
-    prefix: String,
+    /// A color's name, or a prefix that ends in '/', '.' or '*', such as shop/; '*' for all colors.
+    colors: Scope,
     #[command(flatten)]
     common: Common,
 }
@@ -45,18 +45,9 @@ fn roles(text: &str) -> Result<BTreeSet<Role>, String> {
     text.split(',').map(|word| role(word).ok_or_else(|| unknown(word))).collect()
 }
 
-/// Parses a prefix. A trailing `*` is optional.
-fn prefix(text: &str) -> Result<String, &'static str> {
-    match text.strip_suffix('*').unwrap_or(text) {
-        _ if text.trim().is_empty() => Err("it is empty: write '*' for all colors"),
-        prefix if prefix.contains('*') => Err("'*' is allowed only at the end of a prefix"),
-        prefix => Ok(prefix.to_owned()),
-    }
-}
-
-/// The roles of a principal on one prefix.
+/// The roles of a principal in one scope.
 pub(super) struct Row {
-    pub(super) prefix: String,
+    pub(super) scope: Scope,
     pub(super) roles: BTreeSet<Role>,
 }
 
@@ -64,13 +55,19 @@ impl Row {
     pub(super) fn roles_text(&self) -> String {
         roles_text(&self.roles)
     }
+
+    pub(super) fn json(&self) -> serde_json::Value {
+        json!({ "roles": self.roles, "colors": self.scope.to_string(), "prefix": self.scope.text() })
+    }
 }
 
-/// Roles, each with its prefix, by prefix.
-pub(super) fn rows(roles: Vec<(String, Role)>) -> Vec<Row> {
-    let mut by_prefix: BTreeMap<String, BTreeSet<Role>> = BTreeMap::new();
-    roles.into_iter().for_each(|(prefix, role)| _ = by_prefix.entry(prefix).or_default().insert(role));
-    by_prefix.into_iter().map(|(prefix, roles)| Row { prefix, roles }).collect()
+/// Groups roles by their scopes.
+pub(super) fn rows(roles: Vec<(Scope, Role)>) -> Vec<Row> {
+    let mut by_scope: BTreeMap<Scope, BTreeSet<Role>> = BTreeMap::new();
+    for (scope, role) in roles {
+        by_scope.entry(scope).or_default().insert(role);
+    }
+    by_scope.into_iter().map(|(scope, roles)| Row { scope, roles }).collect()
 }
 
 async fn change(common: &Common, change: Change, done: String) -> Result<(), Stop> {
@@ -78,22 +75,50 @@ async fn change(common: &Common, change: Change, done: String) -> Result<(), Sto
     common.output().result(&json!({ "version": version }), [done])
 }
 
+/// Removes what the policy has for a scope. For a name that includes `NAME*`, which would still cover the name, and is
+/// what 0.1.3 stored for it. `removal` gives the change and its report.
+async fn remove(common: &Common, scope: Scope, removal: impl Fn(Scope) -> (Change, String)) -> Result<(), Stop> {
+    let mut removals = Vec::new();
+    if scope.is_exact() {
+        let policy: Policy = rights::ask(&common.connect().await?, &Command::Policy).await?;
+        removals.extend([scope.clone(), Scope::prefix(scope.text())].map(&removal));
+        removals.retain(|(change, _)| policy.changed(change, 0).is_ok());
+        if removals.is_empty() {
+            policy.changed(&removal(scope).0, 0)?;
+        }
+    } else {
+        removals.push(removal(scope));
+    }
+    let mut version = 0;
+    let mut lines = Vec::new();
+    for (change, done) in removals {
+        version = rights::change(common, change).await?;
+        lines.push(done);
+    }
+    common.output().result(&json!({ "version": version }), lines)
+}
+
 pub(crate) async fn run(command: RoleCommand) -> Result<(), Stop> {
     match command {
-        RoleCommand::Grant(GrantArgs { principal, roles, prefix, common }) => {
-            let done = format!("granted {} on {prefix}* to '{principal}'", roles_text(&roles));
-            change(&common, Change::Grant { principal, prefix, roles }, done).await
+        RoleCommand::Grant(GrantArgs { principal, roles, colors: scope, common }) => {
+            let done = format!("granted {} on {scope} to '{principal}'", roles_text(&roles));
+            change(&common, Change::Grant { principal, scope, roles }, done).await
         }
-        RoleCommand::Revoke(GrantArgs { principal, roles, prefix, common }) => {
-            let done = format!("revoked {} on {prefix}* from '{principal}'", roles_text(&roles));
-            change(&common, Change::Revoke { principal, prefix, roles }, done).await
+        RoleCommand::Revoke(GrantArgs { principal, roles, colors, common }) => {
+            let revocation = |scope| {
+                let done = format!("revoked {} on {scope} from '{principal}'", roles_text(&roles));
+                (Change::Revoke { principal: principal.clone(), scope, roles: roles.clone() }, done)
+            };
+            remove(&common, colors, revocation).await
         }
         RoleCommand::List(common) => {
             let policy = rights::policy(&common).await?;
-            let items = policy.grants.iter().flat_map(|(principal, grants)| {
-                grants.iter().map(move |(prefix, roles)| {
-                    let object = json!({ "principal": principal, "roles": roles, "prefix": prefix });
-                    (object, [principal.clone(), roles_text(roles), format!("{prefix}*")])
+            let items = policy.grants.into_iter().flat_map(|(principal, grants)| {
+                grants.into_iter().map(move |(scope, roles)| {
+                    let row = Row { scope, roles };
+                    let mut object = row.json();
+                    object["principal"] = json!(principal);
+                    (object, [principal.clone(), row.roles_text(), row.scope.to_string()])
                 })
             });
             rights::list(&common, ["PRINCIPAL", "ROLES", "COLORS"], items)
@@ -104,7 +129,7 @@ pub(crate) async fn run(command: RoleCommand) -> Result<(), Stop> {
 /// Commands of `flexlog limit`.
 #[derive(Subcommand)]
 pub(crate) enum LimitCommand {
-    /// Set per-process limits for a principal, or for all users of a prefix together. Omitted limits are unchanged.
+    /// Set per-process limits for a principal, or for all users of some colors together. Omitted limits are unchanged.
     Set {
         #[command(flatten)]
         of: SubjectArgs,
@@ -113,7 +138,7 @@ pub(crate) enum LimitCommand {
         #[command(flatten)]
         common: Common,
     },
-    /// Remove all limits of a principal or a prefix.
+    /// Remove all limits of a principal, a name or a prefix.
     Remove {
         #[command(flatten)]
         of: SubjectArgs,
@@ -132,14 +157,14 @@ pub(crate) struct SubjectArgs {
     /// The principal, across all its connections.
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
-    /// The prefix of the color names; '*' for all colors.
-    #[arg(long, value_parser = prefix)]
-    prefix: Option<String>,
+    /// A prefix that ends in '/', '.' or '*', or one color's name; '*' for all colors.
+    #[arg(long)]
+    prefix: Option<Scope>,
 }
 
 impl SubjectArgs {
     fn subject(self) -> Subject {
-        self.principal.map_or_else(|| Subject::Prefix(self.prefix.unwrap_or_default()), Subject::Principal)
+        self.principal.map_or_else(|| Subject::Colors(self.prefix.unwrap_or(Scope::ALL)), Subject::Principal)
     }
 }
 
@@ -173,15 +198,21 @@ pub(crate) async fn run_limit(command: LimitCommand) -> Result<(), Stop> {
             change(&common, Change::SetLimit(of.clone(), limit), format!("set the limit of {of}")).await
         }
         LimitCommand::Remove { of, common } => {
-            let of = of.subject();
-            change(&common, Change::RemoveLimit(of.clone()), format!("removed the limit of {of}")).await
+            let removal = |of: Subject| (Change::RemoveLimit(of.clone()), format!("removed the limit of {of}"));
+            match of.subject() {
+                Subject::Colors(scope) => remove(&common, scope, |scope| removal(Subject::Colors(scope))).await,
+                principal @ Subject::Principal(_) => {
+                    let (removal, done) = removal(principal);
+                    change(&common, removal, done).await
+                }
+            }
         }
         LimitCommand::List(common) => {
             let items = rights::policy(&common).await?.limits.into_iter().map(|(of, limit)| {
                 let mut object = json!(limit);
-                (object["principal"], object["prefix"]) = match &of {
-                    Subject::Principal(name) => (json!(name), json!(null)),
-                    Subject::Prefix(prefix) => (json!(null), json!(prefix)),
+                (object["principal"], object["colors"], object["prefix"]) = match &of {
+                    Subject::Principal(name) => (json!(name), json!(null), json!(null)),
+                    Subject::Colors(scope) => (json!(null), json!(scope.to_string()), json!(scope.text())),
                 };
                 let count = |bound: Option<NonZeroU64>| bound.map_or_else(|| "-".to_owned(), |bound| bound.to_string());
                 let bytes = limit.bytes.map_or_else(|| "-".to_owned(), of_bytes);

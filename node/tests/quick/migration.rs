@@ -59,8 +59,15 @@ async fn up_raises_each_earlier_format_and_level() {
         assert_eq!(versions(&metadata).await, CURRENT, "{earlier:?}");
     }
 
+    let token = folder.path().join("admin.token");
+    let token = token.to_str().unwrap();
     let server = Server::start(folder.path());
-    server.run(&["cluster", "finalize", "--yes"]);
+    server.run(&["rights", "enable", "--keep-open", "--out", token]);
+    let as_admin = |words: &[&str]| server.run_with(&[words, &["--token-file", token]].concat(), b"");
+    let refused = as_admin(&["role", "grant", "app", "read", "orders"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("cluster finalize"), "{refused:?}");
+    assert!(as_admin(&["cluster", "finalize", "--yes"]).status.success());
+    assert!(as_admin(&["role", "grant", "app", "read", "orders"]).status.success());
     assert_eq!(json_lines(&server.run(&["status", "--json"]))[0]["finalized"], true);
     server.terminate();
     assert_eq!(versions(&metadata).await, (CLUSTER_FORMAT, LEVEL));

@@ -75,7 +75,7 @@ impl User {
         Self { token: Some(self.run(words).trim().to_owned()), ..self.clone() }
     }
 
-    /// A new principal with these grants, each `ROLES PREFIX`.
+    /// A new principal with these grants, each `ROLES COLORS`.
     #[track_caller]
     fn principal(&self, name: &str, grants: &[&str]) -> Self {
         grants.iter().for_each(|grant| _ = self.run(&format!("role grant {name} {grant}")));

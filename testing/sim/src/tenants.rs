@@ -18,7 +18,7 @@ use flexlog_engine::access::tag_shares::{TagShares, TagSlots};
 use flexlog_protocol::api::Request;
 use flexlog_protocol::quota::second_attempt;
 use flexlog_protocol::{Append, Color, Condition, Note, Record, SeqNum, Token};
-use flexlog_tree_config::access::{Change, Limit, Policy, Role, Subject};
+use flexlog_tree_config::access::{Change, Limit, Policy, Role, Scope, Subject};
 
 use crate::Violation;
 use crate::invariants::Checked;
@@ -238,7 +238,7 @@ impl World {
             }
         }
         let mut limits = Vec::new();
-        let prefixes = [PREFIXES[0], COLORS[1]].map(|prefix| Subject::Prefix(prefix.into()));
+        let prefixes = [PREFIXES[0], COLORS[1]].map(|prefix| Subject::Colors(Scope::prefix(prefix)));
         for subject in prefixes.into_iter().chain([Subject::Principal(TENANTS[0].into())]) {
             if !self.chooser.one_in(3) {
                 let rate = self.chooser.between(5, 40);
@@ -254,10 +254,10 @@ impl World {
     fn toggle(&mut self, principal: &'static str, role: Role, prefix: &'static str) {
         let grant = (principal, role, prefix);
         let change = if self.observer.grants.remove(&grant) {
-            Change::Revoke { principal: principal.into(), prefix: prefix.into(), roles: [role].into() }
+            Change::Revoke { principal: principal.into(), scope: Scope::prefix(prefix), roles: [role].into() }
         } else {
             self.observer.grants.insert(grant);
-            Change::Grant { principal: principal.into(), prefix: prefix.into(), roles: [role].into() }
+            Change::Grant { principal: principal.into(), scope: Scope::prefix(prefix), roles: [role].into() }
         };
         let is_lost = self.bug == Some(TenantBug::StaleRoles) && !self.now.is_zero();
         // A change that fails shows as a violation of rights.

@@ -6,12 +6,14 @@ use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ADMIN, ANYONE, Limit, MAX_GRANTS, MAX_LIMITS, MAX_TOKENS, NODE, Policy, Role, Subject, TokenRecord, composed,
+    ADMIN, ANYONE, Limit, MAX_GRANTS, MAX_LIMITS, MAX_TOKENS, NODE, Policy, Role, Scope, Subject, TokenRecord, composed,
     token_id,
 };
 
 /// The maximum length of a principal's name in bytes, the same as in a certificate.
 const MAX_PRINCIPAL_BYTES: usize = 64;
+/// The level from which the policy may have exact names. Nodes of 0.1.3 could neither enforce nor revoke them.
+const EXACT_NAMES_LEVEL: u32 = 5;
 
 /// A change to the policy. Changes are idempotent, except that repeating a removal fails.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -43,17 +45,19 @@ pub enum Change {
     Grant {
         /// The principal that gains the roles.
         principal: String,
-        /// The color name prefix.
-        prefix: String,
+        /// The colors.
+        #[serde(rename = "prefix")]
+        scope: Scope,
         /// The roles.
         roles: BTreeSet<Role>,
     },
-    /// Removes roles that were granted for exactly this prefix.
+    /// Removes roles that were granted for exactly this scope.
     Revoke {
         /// The principal that loses the roles.
         principal: String,
-        /// The color name prefix.
-        prefix: String,
+        /// The colors.
+        #[serde(rename = "prefix")]
+        scope: Scope,
         /// The roles.
         roles: BTreeSet<Role>,
     },
@@ -61,6 +65,23 @@ pub enum Change {
     SetLimit(Subject, Limit),
     /// Removes all limits of a subject.
     RemoveLimit(Subject),
+}
+
+impl Change {
+    /// Refuses a change that would store an exact name in a cluster of this [level](crate::level).
+    ///
+    /// # Errors
+    /// [`ChangeError::NotFinalized`]
+    pub fn check_level(&self, level: u32) -> Result<(), ChangeError> {
+        match self {
+            Self::Grant { scope, .. } | Self::SetLimit(Subject::Colors(scope), _)
+                if scope.is_exact() && level < EXACT_NAMES_LEVEL =>
+            {
+                Err(ChangeError::NotFinalized(scope.text().to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The reason why a change is refused.
@@ -82,15 +103,21 @@ pub enum ChangeError {
     /// [`ANYONE`] cannot have tokens.
     #[error("'{ANYONE}' stands for everybody, and has no tokens: choose another name")]
     TokenOfAnyone,
-    /// The prefix cannot start a valid color name.
+    /// The scope can contain no valid color name.
     #[error("no color can begin with '{}': write at most {MAX_COLOR_NAME_BYTES} bytes, without control characters", .0.escape_debug())]
-    Prefix(String),
+    Scope(String),
+    /// The scope is an exact name, and the cluster can still be rolled back.
+    #[error(
+        "'{0}' is one name, and 0.1.3 knows only prefixes: upgrade all nodes and run `flexlog cluster finalize`, or write \
+         '{0}*' for all names that begin with it"
+    )]
+    NotFinalized(String),
     /// The hash is not a hexadecimal SHA-256, or belongs to another principal's token.
     #[error("the token's hash is malformed, or in use: create the token with `flexlog token create`")]
     Hash,
-    /// Connections and sessions cannot be limited by prefix.
+    /// Connections and sessions cannot be limited for colors.
     #[error("connections and sessions are limited for a principal, not for a prefix")]
-    PrefixLimit,
+    ColorLimit,
     /// The item to remove does not exist.
     #[error("there is no {what}: `flexlog {list} list` lists the existing ones")]
     Missing {
@@ -115,16 +142,20 @@ fn principal(name: &str) -> Result<String, ChangeError> {
     if is_good { Ok(name.to_owned()) } else { Err(ChangeError::Principal(name.to_owned())) }
 }
 
-fn prefix(text: &str) -> Result<String, ChangeError> {
-    let prefix = composed(text);
-    let is_good = prefix.len() <= MAX_COLOR_NAME_BYTES && !prefix.chars().any(char::is_control);
-    if is_good { Ok(prefix) } else { Err(ChangeError::Prefix(prefix)) }
+fn checked_scope(scope: &Scope) -> Result<Scope, ChangeError> {
+    let text = composed(scope.text());
+    // The empty name stands for all colors.
+    let min_bytes = usize::from(scope.is_exact());
+    if !(min_bytes..=MAX_COLOR_NAME_BYTES).contains(&text.len()) || text.contains(char::is_control) {
+        return Err(ChangeError::Scope(text));
+    }
+    Ok(if scope.is_exact() { Scope::exact(text) } else { Scope::prefix(text) })
 }
 
 fn subject(subject: &Subject) -> Result<Subject, ChangeError> {
     match subject {
         Subject::Principal(name) => principal(name).map(Subject::Principal),
-        Subject::Prefix(text) => prefix(text).map(Subject::Prefix),
+        Subject::Colors(scope) => checked_scope(scope).map(Subject::Colors),
     }
 }
 
@@ -164,9 +195,9 @@ impl Policy {
             }
             Change::Enable { token, keep_open } => {
                 self.is_on = true;
-                self.grant(ADMIN.to_owned(), String::new(), &[Role::Admin].into());
+                self.grant(ADMIN.to_owned(), Scope::ALL, &[Role::Admin].into());
                 if *keep_open {
-                    self.grant(ANYONE.to_owned(), String::new(), &[Role::Read, Role::Append, Role::Trim].into());
+                    self.grant(ANYONE.to_owned(), Scope::ALL, &[Role::Read, Role::Append, Role::Trim].into());
                 }
                 token.iter().try_for_each(|hash| self.add_token(hash, ADMIN, now, None))?;
             }
@@ -184,14 +215,14 @@ impl Policy {
                     return missing(format!("token of '{name}'"), "token");
                 }
             }
-            Change::Grant { principal: name, prefix: text, roles } => {
-                self.grant(principal(name)?, prefix(text)?, roles)
+            Change::Grant { principal: name, scope, roles } => {
+                self.grant(principal(name)?, checked_scope(scope)?, roles);
             }
-            Change::Revoke { principal: name, prefix: text, roles } => {
-                let (name, prefix) = (principal(name)?, prefix(text)?);
-                let held = self.grants.get_mut(&name).and_then(|grants| grants.get_mut(&prefix));
+            Change::Revoke { principal: name, scope, roles } => {
+                let (name, scope) = (principal(name)?, checked_scope(scope)?);
+                let held = self.grants.get_mut(&name).and_then(|grants| grants.get_mut(&scope));
                 let Some(held) = held.filter(|held| !held.is_disjoint(roles)) else {
-                    return missing(format!("such role of '{name}' on '{prefix}*'"), "role");
+                    return missing(format!("such role of '{name}' on '{scope}'"), "role");
                 };
                 held.retain(|role| !roles.contains(role));
             }
@@ -208,8 +239,8 @@ impl Policy {
         Ok(())
     }
 
-    fn grant(&mut self, principal: String, prefix: String, roles: &BTreeSet<Role>) {
-        self.grants.entry(principal).or_default().entry(prefix).or_default().extend(roles);
+    fn grant(&mut self, principal: String, scope: Scope, roles: &BTreeSet<Role>) {
+        self.grants.entry(principal).or_default().entry(scope).or_default().extend(roles);
     }
 
     fn add_token(&mut self, hash: &str, name: &str, now: u64, lifetime: Option<u64>) -> Result<(), ChangeError> {
@@ -227,8 +258,8 @@ impl Policy {
     }
 
     fn set_limit(&mut self, of: Subject, new: Limit) -> Result<(), ChangeError> {
-        if matches!(of, Subject::Prefix(_)) && new.connections.or(new.sessions).is_some() {
-            return Err(ChangeError::PrefixLimit);
+        if matches!(of, Subject::Colors(_)) && new.connections.or(new.sessions).is_some() {
+            return Err(ChangeError::ColorLimit);
         }
         let old = self.limits.extract_if(.., |(other, _)| *other == of).last().map(|(_, old)| old).unwrap_or_default();
         let limit = Limit {
@@ -266,7 +297,7 @@ mod tests {
         assert_eq!(Policy::default().changed(&token(1, "app", None), 0), Err(ChangeError::Off));
         let on = on();
         assert_eq!((on.version, on.since, &*on.tokens[&hash(0)].principal), (1, 1, ADMIN));
-        assert_eq!(on.grants[ADMIN][""], [Role::Admin].into());
+        assert_eq!(on.grants[ADMIN][&Scope::ALL], [Role::Admin].into());
         let again = |n| on.changed(&Change::Enable { token: Some(hash(n)), keep_open: true }, 9);
         assert_eq!((again(0), again(1)), (Ok(on.clone()), Err(ChangeError::On)));
         let off = on.changed(&Change::Disable, 9).unwrap();
@@ -280,8 +311,8 @@ mod tests {
         }
         assert_eq!(on().changed(&token(0, "app", None), 0), Err(ChangeError::Hash), "it is the admin's");
         let sessions = Limit { sessions: NonZeroU64::new(1), ..Limit::default() };
-        let of_prefix = Change::SetLimit(Subject::Prefix("a".into()), sessions);
-        assert_eq!(on().changed(&of_prefix, 0), Err(ChangeError::PrefixLimit));
+        let of_prefix = Change::SetLimit(Subject::Colors(Scope::prefix("a")), sessions);
+        assert_eq!(on().changed(&of_prefix, 0), Err(ChangeError::ColorLimit));
 
         let mut full = on();
         (1..MAX_TOKENS).for_each(|n| full.apply(&token(n, "app", Some(10)), 0).unwrap());
@@ -290,10 +321,22 @@ mod tests {
     }
 
     #[test]
+    fn an_exact_name_waits_for_finalization_and_is_not_empty() {
+        let grant = |scope| Change::Grant { principal: "app".into(), scope, roles: [Role::Admin].into() };
+        let limit = |scope| Change::SetLimit(Subject::Colors(scope), Limit::default());
+        for change in [grant(Scope::exact("a")), limit(Scope::exact("a"))] {
+            assert_eq!(change.check_level(4), Err(ChangeError::NotFinalized("a".into())));
+            assert_eq!(change.check_level(5), Ok(()));
+        }
+        assert_eq!(grant(Scope::prefix("a")).check_level(4), Ok(()));
+        assert!(on().changed(&grant(Scope::exact("")), 0).is_err());
+    }
+
+    #[test]
     fn what_is_revoked_must_be_there_in_either_form_of_its_name() {
         let (principal, roles) = ("app".to_owned(), BTreeSet::from([Role::Read]));
-        let grant = Change::Grant { principal: principal.clone(), prefix: "u\u{308}".into(), roles: roles.clone() };
-        let revoke = Change::Revoke { principal, prefix: "\u{fc}".into(), roles };
+        let grant = Change::Grant { principal: principal.clone(), scope: Scope::exact("u\u{308}"), roles: roles.clone() };
+        let revoke = Change::Revoke { principal, scope: Scope::exact("\u{fc}"), roles };
         assert_eq!(on().changed(&grant, 0).unwrap().changed(&revoke, 0).unwrap().grants, on().grants);
         for change in [revoke, Change::RevokeToken(String::new()), Change::RevokeTokensOf("app".into())] {
             assert!(matches!(on().changed(&change, 0), Err(ChangeError::Missing { .. })), "{change:?}");

@@ -3,7 +3,8 @@
 use super::{Change, ChangeError, Policy};
 use crate::key::{Key, Value};
 use crate::metadata::{CommitError, Metadata, Revision, Versioned};
-use crate::operations::OperationError;
+use crate::nodes::ROOT;
+use crate::operations::{self, OperationError};
 use crate::transaction::Transaction;
 
 /// The policy with its version, if there is one.
@@ -34,6 +35,12 @@ pub async fn change(
     change: &Change,
     now: u64,
 ) -> Result<Result<Policy, ChangeError>, OperationError> {
+    // Most changes are valid at any level, and need not read it.
+    if change.check_level(0).is_err()
+        && let Err(refusal) = change.check_level(operations::position(store, ROOT).await?.level())
+    {
+        return Ok(Err(refusal));
+    }
     loop {
         let found = read(store).await?;
         let (version, before) = found.map(|(version, policy)| (Some(version), policy)).unwrap_or_default();

@@ -7,7 +7,7 @@ use flexlog_protocol::{Color, Labels, ShardId};
 use serde::Serialize;
 
 use super::Transaction;
-use crate::access::{Limit, MAX_GRANTS, MAX_LIMITS, MAX_TOKENS, Policy, Role, Subject, TokenRecord};
+use crate::access::{Limit, MAX_GRANTS, MAX_LIMITS, MAX_TOKENS, Policy, Role, Scope, Subject, TokenRecord};
 use crate::fields::Transfer;
 use crate::key::Key;
 use crate::metadata::Revision;
@@ -36,8 +36,8 @@ fn the_largest_policy_fits() {
     let limit = Limit { rate: most, bytes: most, connections: most, sessions: most };
     let policy = Policy {
         tokens: (0..MAX_TOKENS).map(|nth| (principal(nth), token.clone())).collect(),
-        grants: (0..MAX_GRANTS).map(|nth| (principal(nth), [(name(nth), Role::ALL.into())].into())).collect(),
-        limits: (0..MAX_LIMITS).map(|nth| (Subject::Prefix(name(nth)), limit)).collect(),
+        grants: (0..MAX_GRANTS).map(|nth| (principal(nth), [(Scope::exact(name(nth)), Role::ALL.into())].into())).collect(),
+        limits: (0..MAX_LIMITS).map(|nth| (Subject::Colors(Scope::exact(name(nth))), limit)).collect(),
         ..Policy::default()
     };
     assert!(len(&Transaction::new().put(Key::Access, policy)) < ETCD_REQUEST_BYTES);

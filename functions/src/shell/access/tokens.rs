@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use flexlog_client::{AccessRefusal, ClientBuilder};
-use flexlog_protocol::access::MAX_TOKEN_SECRET_BYTES;
+use flexlog_protocol::access::{MAX_TOKEN_SECRET_BYTES, Scope};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -37,8 +37,8 @@ pub(super) struct Principal {
     is_on: bool,
     #[serde(rename = "principal")]
     pub name: String,
-    /// Each prefix, with a role on it.
-    roles: Vec<(String, String)>,
+    /// Each scope, with a role in it.
+    roles: Vec<(Scope, String)>,
 }
 
 impl Principal {
@@ -46,19 +46,10 @@ impl Principal {
         self.name == "anyone"
     }
 
-    fn prefixes(&self, roles: &[&str]) -> impl Iterator<Item = &str> {
+    /// The scopes in which it has one of the roles.
+    pub fn scopes(&self, roles: &[&str]) -> impl Iterator<Item = &Scope> {
         let granted = self.roles.iter().filter(move |(_, role)| role == "admin" || roles.contains(&role.as_str()));
-        granted.map(|(prefix, _)| prefix.as_str())
-    }
-
-    /// Whether it has one of the roles on `name`.
-    pub fn has_any(&self, roles: &[&str], name: &str) -> bool {
-        self.prefixes(roles).any(|prefix| name.starts_with(prefix))
-    }
-
-    /// Whether it has one of the roles on some name that begins with `beginning`.
-    pub fn has_any_below(&self, roles: &[&str], beginning: &str) -> bool {
-        self.prefixes(roles).any(|prefix| prefix.starts_with(beginning))
+        granted.map(|(scope, _)| scope)
     }
 }
 

@@ -17,7 +17,7 @@ use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::Request;
 use flexlog_protocol::quota::{first_attempt, over_limit_text, retry_after_text};
 use flexlog_protocol::{Append, Condition, Note, Token};
-use flexlog_tree_config::access::{Limit, Subject};
+use flexlog_tree_config::access::{Limit, Scope, Subject};
 
 use super::refusal::Refusal;
 
@@ -154,7 +154,7 @@ impl Bucket {
         has_rate
             && match &self.subject {
                 Subject::Principal(name) => **name == *demand.principal,
-                Subject::Prefix(prefix) => demand.color.as_ref().is_some_and(|color| color.starts_with(prefix)),
+                Subject::Colors(scope) => demand.color.as_ref().is_some_and(|color| scope.covers_as_partition(color)),
             }
     }
 
@@ -195,7 +195,7 @@ impl Bucket {
 
     fn charge(&mut self, now: Duration, demand: &Demand) {
         let is_on_credit = self.wait(now, demand, |account| account.debts) > HORIZON;
-        let is_shared = matches!(self.subject, Subject::Prefix(_));
+        let is_shared = matches!(self.subject, Subject::Colors(_));
         let times = self.times(demand);
         let mut used_until = self.used_until;
         let account = self.account(now, &demand.principal);
@@ -250,13 +250,13 @@ impl Buckets {
         self.applying(demand).next().is_some()
     }
 
-    /// The longest limited prefix of a request's color. Requests of one principal that share it share all limits.
-    pub(super) fn prefix_of(&self, demand: &Demand) -> Option<String> {
-        let prefixes = self.applying(demand).filter_map(|bucket| match &bucket.subject {
-            Subject::Prefix(prefix) => Some(prefix),
+    /// The limited scopes of a request's color. Requests of one principal that share them share all limits.
+    pub(super) fn scopes_of(&self, demand: &Demand) -> Vec<Scope> {
+        let scopes = self.applying(demand).filter_map(|bucket| match &bucket.subject {
+            Subject::Colors(scope) => Some(scope.clone()),
             Subject::Principal(_) => None,
         });
-        prefixes.max().cloned()
+        scopes.collect()
     }
 
     /// Whether all limits would admit `weight` on credit for this part of an atomic append.
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn a_prefix_limit_is_shared_fairly_and_spares_other_colors() {
-        let limits = [(Subject::Prefix("team/".into()), 100, 0), (Subject::Principal("slow".into()), 1, 0)];
+        let limits = [(Subject::Colors(Scope::prefix("team/")), 100, 0), (Subject::Principal("slow".into()), 1, 0)];
         let clients = [("greedy", "team/a", 0), ("modest", "team/b", 100), ("slow", "team/c", 0), ("x", "other", 1)];
         let [greedy, modest, slow, other] = passed(buckets(&limits), clients);
         assert!((1100..=1104).contains(&(greedy + modest + slow)) && modest >= 80, "{greedy} {modest} {slow}");
@@ -380,8 +380,15 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_on_a_name_spares_longer_names() {
+        let buckets = buckets(&[(Subject::Colors(Scope::exact("users/1")), 1, 0)]);
+        let is_limited = |color| buckets.limits(&write("app", color, Cost::REQUEST));
+        assert_eq!(["users/1", "users/1/2", "users/17"].map(is_limited), [true, true, false]);
+    }
+
+    #[test]
     fn a_large_append_to_a_prefix_is_paid_for_by_its_principal_alone() {
-        let team = Subject::Prefix("team/".into());
+        let team = Subject::Colors(Scope::prefix("team/"));
         let mut buckets = buckets(&[(team.clone(), 10, 0)]);
         let mut acquire = |secs, requester, records| {
             buckets.acquire(Duration::from_secs(secs), &write(requester, "team/a", Cost { records, bytes: 0 }))
@@ -395,7 +402,7 @@ mod tests {
 
     #[test]
     fn credit_is_bounded_and_comes_only_from_the_bucket_that_admitted_a_part() {
-        let mut buckets = buckets(&["a", "b"].map(|prefix| (Subject::Prefix(prefix.into()), 0, 1000)));
+        let mut buckets = buckets(&["a", "b"].map(|prefix| (Subject::Colors(Scope::prefix(prefix)), 0, 1000)));
         let mut passes = |color, kind| {
             let demand = Demand { kind, ..write("app", color, Cost { records: 0, bytes: MAX_CREDIT / 4 }) };
             buckets.acquire(Duration::ZERO, &demand) == RateDecision::Now

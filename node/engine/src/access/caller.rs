@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::limits::MAX_SESSIONS;
-use flexlog_tree_config::access::{ANYONE, Limit, NODE, Policy, Role, Subject, token_id};
+use flexlog_tree_config::access::{ANYONE, Limit, NODE, Policy, Role, Scope, Subject, token_id};
 use uuid::Uuid;
 
 use super::refusal::Refusal;
@@ -90,12 +90,6 @@ impl Action {
     }
 }
 
-/// Whether a role on `prefix` applies to `color`. The state of the application `shop` belongs to that name, so a prefix
-/// such as `shop.` does not reach it by accident.
-fn applies(prefix: &str, color: &str) -> bool {
-    prefix == color || color.strip_suffix(STATE_SUFFIX).unwrap_or(color).starts_with(prefix)
-}
-
 /// A principal with its roles under one policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Caller {
@@ -104,8 +98,8 @@ pub struct Caller {
     pub token: Option<Arc<str>>,
     /// The token's expiry, in seconds since 1970.
     pub expires: Option<u64>,
-    /// Its own roles and those of `anyone`, each with its color prefix.
-    pub roles: Vec<(String, Role)>,
+    /// Its own roles and those of `anyone`, each with the colors that it applies to.
+    pub roles: Vec<(Scope, Role)>,
     /// The reason why its token is refused, in which case it has no roles.
     pub token_error: Option<String>,
     limit: Limit,
@@ -139,8 +133,8 @@ impl Caller {
         };
         let grants =
             [principal, ANYONE].into_iter().filter(|_| token_error.is_none()).filter_map(|of| policy.grants.get(of));
-        let roles = grants.flatten().flat_map(|(prefix, roles)| roles.iter().map(|role| (prefix.clone(), *role)));
-        let mut roles: Vec<_> = roles.chain((principal == NODE).then(|| (String::new(), Role::Admin))).collect();
+        let roles = grants.flatten().flat_map(|(scope, roles)| roles.iter().map(|role| (scope.clone(), *role)));
+        let mut roles: Vec<_> = roles.chain((principal == NODE).then_some((Scope::ALL, Role::Admin))).collect();
         roles.sort();
         roles.dedup();
         let is_own = |of: &Subject| matches!(of, Subject::Principal(name) if name == principal);
@@ -167,19 +161,29 @@ impl Caller {
 
     /// Whether it may perform `action` on the color with this composed name. The empty name means every color.
     pub fn may(&self, action: Action, color: &str) -> bool {
+        self.scopes(action, color).any(|scope| scope.covers(color))
+    }
+
+    /// Like [`Caller::may`], for a color that is a partition of a topic, or holds the cursors of one.
+    pub fn may_as_partition(&self, action: Action, color: &str) -> bool {
+        self.scopes(action, color).any(|scope| scope.covers_as_partition(color))
+    }
+
+    /// The scopes of its roles that allow `action` on such a color.
+    fn scopes(&self, action: Action, color: &str) -> impl Iterator<Item = &Scope> {
         let roles = action.roles(color);
-        self.roles.iter().any(|(prefix, role)| (*role == Role::Admin || roles.contains(role)) && applies(prefix, color))
+        self.roles.iter().filter(move |(_, role)| *role == Role::Admin || roles.contains(role)).map(|(scope, _)| scope)
     }
 
     /// Whether it may perform `action` on some possible color.
     pub fn may_anywhere(&self, action: Action) -> bool {
-        self.roles.iter().any(|(_, role)| *role == Role::Admin || action.roles(CURSORS_SUFFIX).contains(role))
+        self.scopes(action, CURSORS_SUFFIX).next().is_some()
     }
 
     /// Whether it lacks a role that it had `before`.
     pub fn has_lost(&self, before: &Self) -> bool {
-        let covers = |had: &(String, Role), (prefix, role): &(String, Role)| {
-            (*role == had.1 || *role == Role::Admin) && applies(prefix, &had.0)
+        let covers = |had: &(Scope, Role), (scope, role): &(Scope, Role)| {
+            (*role == had.1 || *role == Role::Admin) && scope.includes(&had.0)
         };
         before.roles.iter().any(|had| !self.roles.iter().any(|has| covers(had, has)))
     }
@@ -189,19 +193,19 @@ impl Caller {
         match color {
             Some("") => self.missing_role(action, "all colors", "'*'"),
             Some(color) => {
-                let prefix = if color.ends_with(STATE_SUFFIX) { "APPLICATION" } else { "PREFIX" };
-                self.missing_role(action, &format!("color '{}'", color.escape_debug()), prefix)
+                let scope = if color.ends_with(STATE_SUFFIX) { "APPLICATION" } else { "COLOR" };
+                self.missing_role(action, &format!("color '{}'", color.escape_debug()), scope)
             }
-            None => self.missing_role(action, "this color", "PREFIX"),
+            None => self.missing_role(action, "this color", "COLOR"),
         }
     }
 
     /// The refusal of an action that it may perform on no color at all.
     pub fn refusal_everywhere(&self, action: Action) -> Refusal {
-        self.missing_role(action, "any color", "PREFIX")
+        self.missing_role(action, "any color", "COLOR")
     }
 
-    fn missing_role(&self, action: Action, on: &str, prefix: &str) -> Refusal {
+    fn missing_role(&self, action: Action, on: &str, scope: &str) -> Refusal {
         if let Some(token_error) = &self.token_error {
             return Refusal::new(AccessRefusal::Unauthenticated, format!("{token_error}: ask an admin for a new one"));
         }
@@ -217,11 +221,11 @@ impl Caller {
             // Every use of a color starts with this action, and any role allows it.
             Action::Describe => format!(
                 "'{principal}' has no role on {on}: an admin gives the one that it needs (read, append or trim) by \
-                 `flexlog role grant {principal} ROLE {prefix}`"
+                 `flexlog role grant {principal} ROLE {scope}`"
             ),
             _ => format!(
                 "'{principal}' has no role {role} on {on}: an admin gives it by `flexlog role grant {principal} \
-                 {role} {prefix}`"
+                 {role} {scope}`"
             ),
         };
         Refusal::new(AccessRefusal::Denied, reason)
@@ -270,7 +274,7 @@ mod tests {
         let token = Change::CreateToken { hash: "a".repeat(64), principal: "app".into(), lifetime: Some(10) };
         let grants = grants.iter().map(|(principal, role, prefix)| Change::Grant {
             principal: (*principal).into(),
-            prefix: (*prefix).into(),
+            scope: Scope::prefix(*prefix),
             roles: [*role].into(),
         });
         let changes = [Change::Enable { token: None, keep_open: false }, token].into_iter().chain(grants);
@@ -297,6 +301,16 @@ mod tests {
             assert_eq!([allowed("a"), allowed("b/a/"), allowed("")], [[]; 3], "{role}");
             assert_eq!(caller.may(TrimTag, "a/x.cursors"), role != Role::Read);
         }
+    }
+
+    #[test]
+    fn a_role_on_a_name_reaches_no_longer_name() {
+        let grant = Change::Grant { principal: "app".into(), scope: Scope::exact("a"), roles: [Role::Admin].into() };
+        let exact = app(&policy(&[]).changed(&grant, 0).unwrap(), 0);
+        assert_eq!(["a", "a.cursors", "ab", "a/1", ""].map(|color| exact.may(Action::Read, color)), [true, true, false, false, false]);
+        assert!(exact.may_as_partition(Action::Read, "a/1") && !exact.is_admin());
+        let prefix = app(&policy(&[("app", Role::Admin, "a")]), 0);
+        assert!(exact.has_lost(&prefix) && !prefix.has_lost(&exact));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The requests of one connection that wait for rate limits.
 //!
 //! Requests that share all their limits form a lane, which is first in, first out. Lanes do not wait for each other,
-//! so a limit delays only its own prefix. Only the head of a lane is charged, so a connection gets one turn at a time
+//! so a limit delays only its own colors. Only the head of a lane is charged, so a connection gets one turn at a time
 //! however many requests it sends.
 //!
 //! Relies on [`Lanes::poll`] being called after [`Lanes::push`] and at the time that it returns. Promises that the
@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
+
+use flexlog_protocol::access::Scope;
 
 use super::buckets::{Buckets, Delay, Demand, HORIZON, Kind, RateDecision};
 
@@ -29,8 +31,8 @@ pub enum Verdict<T> {
 #[derive(Clone, PartialEq, Eq)]
 enum LaneId {
     Steps,
-    /// By the longest limited prefix.
-    Prefix(Option<String>),
+    /// By the limited scopes that the color is in.
+    Scopes(Vec<Scope>),
 }
 
 struct Waiting<T> {
@@ -159,7 +161,7 @@ impl<T> Lanes<T> {
         } else if let Some(index) = self.0.iter().position(has_color) {
             return Ok(index);
         } else {
-            LaneId::Prefix(buckets.prefix_of(demand))
+            LaneId::Scopes(buckets.scopes_of(demand))
         };
         self.0.iter().position(|lane| lane.id == id).ok_or(id)
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use flexlog_protocol::Color;
 use flexlog_replica::Replica;
-use flexlog_tree_config::access::{ANYONE, Policy, Role};
+use flexlog_tree_config::access::{ANYONE, Policy, Role, Scope};
 
 /// A principal may occupy this many slots for each one that stays free.
 const SLOTS_PER_FREE_SLOT: usize = 3;
@@ -81,14 +81,14 @@ impl TagShares {
         self.writers = colors.iter().map(|(color, _)| (*color, Vec::new())).collect();
         for (principal, grants) in &policy.grants {
             // Admins of all colors have no share.
-            if grants.get("").is_some_and(|roles| roles.contains(&Role::Admin)) {
+            if grants.get(&Scope::ALL).is_some_and(|roles| roles.contains(&Role::Admin)) {
                 continue;
             }
             let principal: Arc<str> = principal.as_str().into();
             let writable =
                 grants.iter().filter(|(_, roles)| roles.contains(&Role::Append) || roles.contains(&Role::Admin));
-            let prefixes: Vec<_> = writable.map(|(prefix, _)| prefix.as_str()).collect();
-            for (color, _) in colors.iter().filter(|(_, name)| prefixes.iter().any(|prefix| name.starts_with(prefix))) {
+            let scopes: Vec<_> = writable.map(|(scope, _)| scope).collect();
+            for (color, _) in colors.iter().filter(|(_, name)| scopes.iter().any(|scope| scope.covers_as_partition(name))) {
                 self.writers.entry(*color).or_default().push(Arc::clone(&principal));
             }
         }
@@ -214,7 +214,7 @@ mod tests {
 
         /// A member that has just started. Each grant is a principal and the prefix that it may append to.
         fn restarted(&self, grants: [(&str, &str); 2]) -> [TagShares; 1] {
-            let grants = grants.map(|(who, prefix)| (who.into(), [(prefix.into(), [Role::Append].into())].into()));
+            let grants = grants.map(|(who, prefix)| (who.into(), [(Scope::prefix(prefix), [Role::Append].into())].into()));
             let colors: Vec<_> = (0..).zip(&self.0).map(|(id, (name, _))| (Color(id), (*name).into())).collect();
             let mut shares = TagShares::default();
             shares.set_writers(self, &Policy { grants: grants.into(), ..Policy::default() }, &colors);

@@ -306,11 +306,11 @@ fn describe(change: &Change) -> (&'static str, Option<String>) {
         Change::CreateToken { hash, principal, .. } => ("create-token", format!("{} of {principal}", token_id(hash))),
         Change::RevokeToken(id) => ("revoke-token", id.clone()),
         Change::RevokeTokensOf(principal) => ("revoke-token", format!("all of {principal}")),
-        Change::Grant { principal, prefix, roles } => {
-            ("grant-role", format!("{principal} {} {prefix}*", roles_text(roles)))
+        Change::Grant { principal, scope, roles } => {
+            ("grant-role", format!("{principal} {} {scope}", roles_text(roles)))
         }
-        Change::Revoke { principal, prefix, roles } => {
-            ("revoke-role", format!("{principal} {} {prefix}*", roles_text(roles)))
+        Change::Revoke { principal, scope, roles } => {
+            ("revoke-role", format!("{principal} {} {scope}", roles_text(roles)))
         }
         Change::SetLimit(of, limit) => ("set-limit", format!("{of} {}", serde_json::json!(limit))),
         Change::RemoveLimit(of) => ("remove-limit", of.to_string()),

@@ -1,6 +1,6 @@
 //! The JSON requests and replies of the commands that administer rights.
 
-use flexlog_tree_config::access::{Change, Role};
+use flexlog_tree_config::access::{Change, Role, Scope};
 use serde::{Deserialize, Serialize};
 
 use super::audit::Query;
@@ -31,8 +31,8 @@ pub enum Command {
 pub struct CallerInfo {
     pub is_on: bool,
     pub principal: String,
-    /// Each role with the color prefix that it applies to.
-    pub roles: Vec<(String, Role)>,
+    /// Each role with the colors that it applies to.
+    pub roles: Vec<(Scope, Role)>,
 }
 
 /// The reply of a process that is ready for rights to be turned on.

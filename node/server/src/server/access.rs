@@ -19,12 +19,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::access::{AccessRefusal, AccessRequest};
+use flexlog_protocol::access::{AccessRefusal, AccessRequest, partition_of};
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::net::Shown;
-use flexlog_protocol::{Color, open_files};
+use flexlog_protocol::{Color, open_files, topic};
 use flexlog_tree_config::access::{ANYONE, Policy, composed};
-use flexlog_tree_config::{Metadata, Revision};
+use flexlog_tree_config::{ColorName, Metadata, Revision};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
 
@@ -36,6 +36,7 @@ use super::catalog::Catalog;
 use super::connections::Connections;
 use super::decisions::Decisions;
 use super::driver::{Driver, ticks};
+use super::finder::Query;
 use super::mode::Mode;
 use super::requests::{Client, Dispatcher};
 use crate::access::audit::{AuditKey, Outcome, Requester};
@@ -177,6 +178,8 @@ pub(crate) fn is_process_name<'a>(name: &str, mut positions: impl Iterator<Item 
 pub(super) struct Rights {
     /// A cache of color names, in composed Unicode form.
     names: RefCell<Cache<Color, Arc<str>>>,
+    /// A cache of the colors that are partitions of topics, or hold the cursors of one.
+    partitions: RefCell<Cache<Color, ()>>,
     sessions: Sessions,
     tags: TagQuota,
     /// The connections at this server.
@@ -202,6 +205,7 @@ impl Rights {
     ) -> Self {
         Self {
             names: RefCell::new(Cache::new(MAX_NAMES)),
+            partitions: RefCell::new(Cache::new(MAX_NAMES)),
             sessions: Sessions::default(),
             tags: TagQuota::default(),
             tally: Tally::default(),
@@ -246,6 +250,29 @@ impl Rights {
         let name: Option<Arc<str>> = record.map(|record| composed(record.name.as_str()).into());
         name.iter().for_each(|name| self.names.borrow_mut().insert(color, Arc::clone(name)));
         Ok(name)
+    }
+
+    /// Whether a caller may perform `action` on the color with this composed name, also by a role on its topic. With
+    /// the color's `id`, the metadata is not asked again.
+    async fn allows(&self, caller: &Caller, action: Action, name: &str, id: Option<Color>) -> Result<bool, Failure> {
+        if caller.may(action, name) {
+            return Ok(true);
+        }
+        let Some(partition) = partition_of(name) else { return Ok(false) };
+        if !caller.may_as_partition(action, name) {
+            return Ok(false);
+        }
+        if id.is_some_and(|id| self.partitions.borrow().get(&id).is_some()) {
+            return Ok(true);
+        }
+        let Ok(color_name) = ColorName::new(partition) else { return Ok(false) };
+        // Boxed, because the future of every request would otherwise grow by this rare one.
+        let record = Box::pin(self.catalog.find(Query::Name(color_name))).await?;
+        let is_partition = record.is_some_and(|record| topic::is_partition(partition, &record.labels()));
+        if is_partition && let Some(id) = id {
+            self.partitions.borrow_mut().insert(id, ());
+        }
+        Ok(is_partition)
     }
 
     /// The credential that a handshake proves.

@@ -229,7 +229,8 @@ impl Compactor {
             return;
         }
         let rights = self.access.policy();
-        let prefixes: BTreeSet<&str> = rights.grants.values().flat_map(BTreeMap::keys).map(String::as_str).collect();
+        let scopes = rights.grants.values().flat_map(BTreeMap::keys);
+        let prefixes: BTreeSet<&str> = scopes.filter(|scope| !scope.is_exact()).map(|scope| scope.text()).collect();
         for (color, tracked) in &mut state.colors {
             let seen = Some((member.stable(*color), member.tag_slots_of(*color)));
             let has_changed = tracked.seen != seen && tracked.failures == 0;

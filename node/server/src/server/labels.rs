@@ -26,7 +26,7 @@ pub(super) async fn answer_labels(
     creator: &Creator,
     fence: &Fence,
     request: LabelRequest,
-    is_visible: impl Fn(&str) -> bool,
+    is_visible: impl Fn(&ColorRecord) -> bool,
 ) -> Result<LabelReply, Failure> {
     let metadata = catalog.metadata();
     match request {
@@ -54,7 +54,7 @@ pub(super) async fn answer_labels(
                 let page = operations::colors_by_name(metadata, after.as_ref(), COLORS_PER_PAGE).await;
                 let mut page = page.map_err(metadata_failure)?;
                 after = page.last().map(|last| last.name.clone());
-                page.retain(|record| is_visible(record.name.as_str()));
+                page.retain(&is_visible);
                 if after.is_none() || !page.is_empty() {
                     let all = page.iter().map(|record| (record.color, record.labels()));
                     let colors = all.filter(|(_, labels)| !labels.is_empty()).collect();

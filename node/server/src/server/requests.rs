@@ -18,6 +18,7 @@ use flexlog_protocol::topic::Definition;
 use flexlog_protocol::transaction::producer_of_hold;
 use flexlog_protocol::{Color, Labels, SeqNum};
 use flexlog_replica::ConnId;
+use flexlog_tree_config::ColorRecord;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
@@ -480,7 +481,7 @@ impl MetadataRequests {
         &self,
         fence: &Fence,
         request: LabelRequest,
-        is_visible: impl Fn(&str) -> bool,
+        is_visible: impl Fn(&ColorRecord) -> bool,
     ) -> Result<LabelReply, Failure> {
         let changes_policy = matches!(&request, LabelRequest::Replace { expected, labels, .. }
             if expected.get(POLICY_LABEL) != labels.get(POLICY_LABEL));

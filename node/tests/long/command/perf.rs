@@ -24,7 +24,7 @@ fn perf_waits_for_a_low_rate_limit() {
     let server = flexlog_testkit::Server::start(folder.path());
     let admin = server.run(&["rights", "enable"]);
     let shop = server.run(&["token", "create", "shop", "--token", admin.trim()]);
-    server.run(&["role", "grant", "shop", "admin", "perf-", "--token", admin.trim()]);
+    server.run(&["role", "grant", "shop", "admin", "perf-*", "--token", admin.trim()]);
     server.run(&["limit", "set", "--principal", "shop", "--rate", "20", "--token", admin.trim()]);
     let output = server.run_with(&["perf", "--records", "64", "--token", shop.trim()], b"");
     assert!(output.status.success(), "{output:?}");

@@ -13,6 +13,24 @@ fn create(kafka: &mut Kafka, name: &str, partitions: i32) -> i16 {
     kafka.call(6, &request).topics[0].error_code
 }
 
+#[test]
+fn a_role_on_a_topic_reaches_its_partitions_and_no_color_that_is_named_like_one() {
+    let up = Up::start();
+    assert_eq!(create(&mut up.connect(), "t", 2), 0);
+    up.server.run(&["color", "create", "t/7"]);
+    let admin = up.server.run(&["rights", "enable"]);
+    up.server.run(&["role", "grant", "app", "read,append", "t", "--token", admin.trim()]);
+    let token = up.server.run(&["token", "create", "app", "--token", admin.trim()]);
+    let as_app = |words: &[&str]| up.server.run_with(&[words, &["--token", token.trim()]].concat(), b"x\n");
+    assert!(as_app(&["append", "t/1"]).status.success());
+    assert_eq!(as_app(&["tail", "t/1", "--cursor", "mine"]).stdout, b"x\n");
+    for words in [["read", "t/7"], ["append", "t/7"], ["append", "t/8"]] {
+        assert!(String::from_utf8_lossy(&as_app(&words).stderr).contains("permission denied"), "{words:?}");
+    }
+    let listed = String::from_utf8(as_app(&["colors"]).stdout).unwrap();
+    assert!(listed.contains("t/1") && !listed.contains("t/7"), "{listed}");
+}
+
 /// All topics with their numbers of partitions.
 fn listed(kafka: &mut Kafka) -> Vec<String> {
     let topics = kafka.call(9, &MetadataRequest::default().with_topics(None)).topics;

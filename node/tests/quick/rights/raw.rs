@@ -150,8 +150,8 @@ async fn sessions_and_decisions_are_their_principals() {
     let client = admin.client().await;
     let (ours, theirs) = (color(&client, "ours", "root").await, color(&client, "theirs", "root").await);
     let far = color(&client, "ours-too", "shard-2").await;
-    let mut owner = Raw::of(&admin.principal("owner", &["append ours"])).await;
-    let mut other = Raw::of(&admin.principal("other", &["append theirs", "read ours"])).await;
+    let mut owner = Raw::of(&admin.principal("owner", &["append ours*"])).await;
+    let mut other = Raw::of(&admin.principal("other", &["append theirs", "read ours*"])).await;
     let decision = owner.open(&ours).await;
     let Token { shard, session, .. } = decision;
     assert_ne!(other.open(&theirs).await.session, session, "with the same nonce");

@@ -77,6 +77,29 @@ async fn each_principal_does_what_its_roles_allow_below_their_prefixes() {
     assert_eq!(owner.run("rights show"), "rights are on, and you are 'owner'\n  admin on shop/*\n");
 }
 
+#[test]
+fn a_role_on_a_name_reaches_no_other_color() {
+    let Some(up) = Up::start(&["--shards", "1"]) else { return };
+    let admin = up.admin();
+    for color in ["users/1", "users/17"] {
+        admin.run_with(&format!("append {color}"), "private\n");
+    }
+    let ann = admin.principal("ann", &["read,append users/1", "read,append users"]);
+    assert_eq!(ann.run("tail users/1 --cursor mine"), "private\n");
+    for words in ["read users/17", "append users/17", "append users/18", "append users/1.x"] {
+        ann.fails(words, "permission denied");
+    }
+    assert!(!ann.run("colors").contains("users/17"));
+
+    // Revoking a name also revokes the prefix that 0.1.3 stored for it.
+    admin.run("role grant ann read users/1*");
+    assert_eq!(ann.run("read users/17"), "private\n");
+    let revoked = admin.run("role revoke ann read users/1");
+    assert_eq!(revoked, "revoked read on users/1 from 'ann'\nrevoked read on users/1* from 'ann'\n");
+    ann.fails("read users/1", "permission denied");
+    admin.fails("role revoke ann read users/1", "there is no such role");
+}
+
 #[tokio::test]
 async fn what_is_taken_away_ends_open_subscriptions() {
     let Some(up) = Up::start(&["--shards", "2"]) else { return };

@@ -5,7 +5,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use crate::access::{AccessRefusal, AppendNotice};
+use crate::access::{AccessRefusal, AppendNotice, Scope};
 use crate::api::{Failure, FailureCode};
 
 /// The start of the text of [`Failure::no_replica`].
@@ -16,8 +16,8 @@ pub const UNKNOWN_POSITION: &str = "unknown position";
 pub(crate) const OTHER_CLUSTER: &str = " is of cluster ";
 /// Precedes the number of seconds in the text of a refusal by a rate limit.
 const RETRY_AFTER: &str = "retry after ";
-/// Surround a prefix as the subject of a limit, and follow any subject in a refusal.
-const PREFIX_QUOTES: (&str, &str) = ("colors '", "*'");
+/// Surround a scope as the subject of a limit, and follow any subject in a refusal.
+const SCOPE_QUOTES: (&str, &str) = ("colors '", "'");
 const OVER_LIMIT: &str = " is over its rate limit";
 
 impl Failure {
@@ -96,10 +96,10 @@ impl AppendNotice {
         AccessRefusal::of_text(&self.why)
     }
 
-    /// The prefix of color names whose rate limit delays the appends. `None` for a principal's limit.
+    /// The colors whose rate limit delays the appends. `None` for a principal's limit.
     #[must_use]
-    pub fn limited_prefix(&self) -> Option<&str> {
-        limited_prefix(&self.why)
+    pub fn limited_scope(&self) -> Option<Scope> {
+        limited_scope(&self.why)
     }
 }
 
@@ -116,10 +116,10 @@ pub fn retry_after_secs(text: &str) -> Option<u64> {
     rest.split_once(" s")?.0.parse().ok()
 }
 
-/// Encodes a prefix of color names as the subject of a limit.
+/// Encodes a scope as the subject of a limit.
 #[must_use]
-pub fn prefix_subject_text(prefix: &str) -> String {
-    format!("{}{prefix}{}", PREFIX_QUOTES.0, PREFIX_QUOTES.1)
+pub fn scope_subject_text(scope: &Scope) -> String {
+    format!("{}{scope}{}", SCOPE_QUOTES.0, SCOPE_QUOTES.1)
 }
 
 /// Encodes the subject of a rate limit for the text of a refusal.
@@ -128,11 +128,11 @@ pub fn over_limit_text(subject: impl Display) -> String {
     format!("{subject}{OVER_LIMIT}")
 }
 
-/// Decodes the prefix from a text that contains an [`over_limit_text`]. `None` for a principal's limit.
+/// Decodes the scope from a text that contains an [`over_limit_text`]. `None` for a principal's limit.
 #[must_use]
-pub fn limited_prefix(text: &str) -> Option<&str> {
+pub fn limited_scope(text: &str) -> Option<Scope> {
     let (subject, _) = text.rsplit_once(OVER_LIMIT)?;
-    subject.split_once(PREFIX_QUOTES.0)?.1.strip_suffix(PREFIX_QUOTES.1)
+    subject.split_once(SCOPE_QUOTES.0)?.1.strip_suffix(SCOPE_QUOTES.1)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -141,9 +141,9 @@ mod tests {
 
     #[test]
     fn the_texts_that_clients_decode_stay_the_same() {
-        let subject = over_limit_text(prefix_subject_text("shop/"));
+        let subject = over_limit_text(scope_subject_text(&Scope::prefix("shop/")));
         let text = format!("{subject}; {}", retry_after_text(Duration::from_millis(1500)));
         assert_eq!(text, "colors 'shop/*' is over its rate limit; retry after 2 s");
-        assert_eq!((limited_prefix(&text), retry_after_secs(&text)), (Some("shop/"), Some(2)));
+        assert_eq!((limited_scope(&text), retry_after_secs(&text)), (Some(Scope::prefix("shop/")), Some(2)));
     }
 }

@@ -61,7 +61,7 @@ impl Observer {
     fn limits(subject: &Subject, sent: &Sent) -> bool {
         match subject {
             Subject::Principal(name) => name == sent.principal,
-            Subject::Prefix(prefix) => sent.name().starts_with(prefix),
+            Subject::Colors(scope) => sent.name().starts_with(scope.text()),
         }
     }
 

@@ -6,6 +6,8 @@ use flexlog_admin::node::NodeList;
 use flexlog_protocol::api::{Answer, Failure, RequestId, Status};
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::labels::{LabelRequest, Labels};
+use flexlog_protocol::topic::is_partition;
+use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::access::composed;
 
 use super::Rights;
@@ -60,7 +62,8 @@ impl Rights {
                     return found;
                 }
                 let name = composed(name);
-                let refusal = (!caller.may(Action::Create, &name)).then(|| caller.refusal(Action::Create, Some(&name)));
+                let is_allowed = self.allows(&caller, Action::Create, &name, None).await?;
+                let refusal = (!is_allowed).then(|| caller.refusal(Action::Create, Some(&name)));
                 let outcome = refusal.as_ref().map_or(Outcome::Allowed, Outcome::of);
                 self.audit(client, &caller, Action::Create.name(), Some(name.into()), outcome, None);
                 match refusal {
@@ -77,7 +80,11 @@ impl Rights {
                 let mut answer = requests.ask_metadata(fence, id, MetadataRequest::Colors { after }).await?;
                 let Answer::Colors { colors, .. } = &mut answer else { return Ok(answer) };
                 after = colors.last().map(|last| last.name.clone());
-                colors.retain(|info| caller.may(Action::Describe, &composed(&info.name)));
+                for info in std::mem::take(colors) {
+                    if self.allows(&caller, Action::Describe, &composed(&info.name), Some(info.color)).await? {
+                        colors.push(info);
+                    }
+                }
                 if after.is_none() || !colors.is_empty() {
                     return Ok(answer);
                 }
@@ -88,7 +95,11 @@ impl Rights {
                 if let LabelRequest::Create { name, labels, .. } = &request {
                     check_compaction(name, labels)?;
                 }
-                let is_visible = |name: &str| caller.may(Action::Describe, &composed(name));
+                let is_visible = |record: &ColorRecord| {
+                    let name = composed(record.name.as_str());
+                    caller.may(Action::Describe, &name)
+                        || caller.may_as_partition(Action::Describe, &name) && is_partition(&name, &record.labels())
+                };
                 Ok(Answer::Labels { id, reply: requests.answer_labels(fence, request, is_visible).await? })
             }
             MetadataRequest::Operation(ref control) if matches!(**control, Control::List) && !caller.is_admin() => {

@@ -159,9 +159,11 @@ async fn authorize(rights: &Rights, caller: &Caller, action: Action, color: Colo
         Err(why) if caller.may_anywhere(action) => return Err(why),
         name => name.unwrap_or_default(),
     };
+    if rights.allows(caller, action, name.as_deref().unwrap_or_default(), Some(color)).await? {
+        return Ok(Authorization { name, refusal: None });
+    }
     let visible_name = name.as_deref().filter(|name| caller.may(Action::Describe, name));
-    let is_allowed = caller.may(action, name.as_deref().unwrap_or_default());
-    Ok(Authorization { refusal: (!is_allowed).then(|| caller.refusal(action, visible_name)), name })
+    Ok(Authorization { refusal: Some(caller.refusal(action, visible_name)), name })
 }
 
 impl Admission<'_> {
@@ -235,7 +237,8 @@ impl Admission<'_> {
             }
             Requirement::ByName(action, name) => {
                 let name = composed(&name.chars().take(MAX_NAME_CHARS).collect::<String>());
-                let refusal = (!caller.may(action, &name)).then(|| caller.refusal(action, Some(&name)));
+                let is_allowed = rights.allows(&caller, action, &name, None).await?;
+                let refusal = (!is_allowed).then(|| caller.refusal(action, Some(&name)));
                 (audit_name.unwrap_or(action.name()), Authorization { name: Some(name.into()), refusal })
             }
             Requirement::ById(action, color) => (action.name(), authorize(rights, &caller, action, color).await?),
