@@ -15,6 +15,7 @@ mod frame;
 pub mod in_process;
 pub mod pem;
 mod presence;
+pub mod proof;
 #[cfg(feature = "quic")]
 pub mod quic;
 mod resolver;
@@ -37,6 +38,7 @@ use crate::wire::text::code_of_reason;
 
 pub use accepted::Accepted;
 pub use frame::{FrameReader, FrameWriter};
+pub use proof::NodeClaim;
 pub use resolver::{cached_addresses, enable_address_cache, resolve, restore_addresses};
 
 /// How long [`close`] waits for the peer to read the reason and disconnect.
@@ -139,8 +141,8 @@ impl ConnectError {
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct Shown<'a> {
-    /// Sent by a node that checks rights: its cluster's node key, or an empty slice.
-    pub node_key: Option<&'a [u8]>,
+    /// Whether the dialer claims to be a node, and has the cluster's key.
+    pub claim: NodeClaim,
     /// The name in the dialer's verified certificate: the common name, or else the first host.
     pub certificate: Option<&'a str>,
     /// Whether that certificate is a node's: it may act as a server, and names a host. Loopback hosts count only if the

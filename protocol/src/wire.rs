@@ -38,7 +38,8 @@ pub use capabilities::Capabilities;
 pub use embedded::text;
 #[cfg(feature = "net")]
 pub(crate) use hello::{
-    HelloExtras, decode_agreement, decode_dialer_hello, encode_agreement, encode_dialer_hello, refusal,
+    HelloExtras, Offer, Reply, decode_agreement, decode_dialer_hello, decode_reply, encode_agreement, encode_challenge,
+    encode_dialer_hello, refusal,
 };
 pub use hello::{decode_hello, decode_welcome, encode_hello, encode_welcome, mismatch, not_a_client};
 pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};

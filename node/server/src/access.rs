@@ -6,6 +6,7 @@
 pub mod audit;
 pub mod command;
 pub mod exposure;
+pub(crate) mod peers;
 pub mod secret;
 pub(crate) mod tally;
 
@@ -145,6 +146,7 @@ impl Access {
             let is_newer = policy.version > known.version;
             if is_newer {
                 self.buckets.lock().set_limits(&policy.limits);
+                self.key.observe_rights(policy.is_on);
                 self.is_on.store(policy.is_on, Ordering::Release);
                 *known = Arc::new(policy);
             }

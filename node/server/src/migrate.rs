@@ -70,7 +70,12 @@ mod cluster {
         own_address: &str,
         standbys: Option<&BTreeMap<String, Vec<String>>>,
     ) -> Result<(), StartError> {
-        while retry(async || read_level(metadata).await).await? < BASE_LEVEL {
+        loop {
+            let level = retry(async || read_level(metadata).await).await?;
+            dialer.key().observe_level(level);
+            if level >= BASE_LEVEL {
+                break;
+            }
             let tree = retry(async || Ok(operations::tree(metadata).await?)).await?;
             let mut others = processes(&tree, standbys);
             others.remove(own_address);

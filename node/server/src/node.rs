@@ -49,6 +49,7 @@ use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::disk::space::Space;
 use flexlog_protocol::net::{in_process, resolve};
+use flexlog_tree_config::access::AccessMode;
 use flexlog_tree_config::nodes::{self, Node, NodeState};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::raft::{Host, Locator};
@@ -231,6 +232,16 @@ fn metadata_client(locator: &Arc<Locator>) -> Arc<dyn Metadata> {
     Arc::new(served::Remote::new(Arc::clone(locator), served::PATIENCE))
 }
 
+impl Options {
+    fn key(&self) -> Result<NodeKey, StartError> {
+        match &self.secret_file {
+            Some(file) => NodeKey::from_secret_file(file).map_err(StartError::Access),
+            // Nodes that share a folder also share the key.
+            None => Ok(NodeKey::in_folder(&self.storage.directory)),
+        }
+    }
+}
+
 impl LocalNode {
     async fn open(
         options: &Options,
@@ -241,16 +252,15 @@ impl LocalNode {
         on_event: Rc<dyn Fn(Event)>,
     ) -> Result<Rc<Self>, StartError> {
         let identity = folder.identity();
-        let key = match &options.secret_file {
-            Some(file) => NodeKey::from_secret_file(file).map_err(StartError::Access)?,
-            // Nodes that share a folder also share the key.
-            None => NodeKey::in_folder(&options.storage.directory),
-        };
+        let key = options.key()?.of_process(folder.path(), identity.cluster.is_some());
         let transport = options.transport.clone().with_local_route(address, bound);
         let connector = Connector { transport, key, known: Arc::new(OnceLock::new()) };
         let locator = Arc::new(Locator::new(connector.clone(), Vec::new(), options.detect).of_nodes());
         let (voter, cluster) = LocalVoter::open(&folder, Arc::clone(&locator)).await?;
         let voter = Arc::new(voter);
+        connector
+            .key
+            .observe_rights(options.access == Some(AccessMode::Rights) || voter.host().has_rights() == Some(true));
         let node = Rc::new(Self {
             name: identity.name,
             address: address.to_owned(),
@@ -471,7 +481,18 @@ impl LocalNode {
     async fn describe(&self, address: &str) -> Result<NodeState, String> {
         let ask = async {
             let node = self.connect_to(address).await?;
-            node.control(&Control::Describe).await.map_err(|error| error.to_string())
+            let state: NodeState = node.control(&Control::Describe).await.map_err(|error| error.to_string())?;
+            // A new node must know the level before it can reach the metadata at a node of 0.1.3.
+            let key = &self.connector.key;
+            if key.is_shared()
+                && state.cluster.is_some()
+                && !self.has_stored_cluster()
+                && let Ok(levels) = node.levels().await
+                && levels.cluster < levels.program
+            {
+                key.observe_level(levels.cluster);
+            }
+            Ok::<_, String>(state)
         };
         let silence = if self.connector.transport.is_quic() {
             "it did not answer in time: if it runs, check that it has --transport quic, and that its UDP port is open"

@@ -32,7 +32,9 @@ use uuid::Uuid;
 
 pub use self::apply::{Apply, StepError};
 pub use self::voters::Voters;
+use crate::access::audit::Audit;
 use crate::access::exposure::{HttpEndpoint, ModeOption, is_loopback};
+use crate::access::peers::FINALIZED_FILE;
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
 use crate::clustered::{links, open_store, read_tree, retry};
@@ -258,6 +260,7 @@ struct Process<'a> {
     settings: Settings,
     context: Context,
     transport: Transport,
+    key: NodeKey,
     http: Option<HttpEndpoint>,
     /// The cluster's id, once it is known.
     cluster: Arc<OnceLock<ClusterId>>,
@@ -306,14 +309,19 @@ impl<'a> Process<'a> {
             rebuild_metadata: options.rebuild_metadata,
             ..defaults
         };
+        // Only a cluster that has had rights needs its key.
+        let had_rights = Audit::new(&settings.directory, &name).exists();
+        let key = NodeKey::in_folder(&topology.data).of_process(&settings.directory, had_rights);
+        key.observe_rights(had_rights || topology.access() == Some(AccessMode::Rights));
         let (context, cluster, host) = Default::default();
-        Ok(Self { topology, role, name, address, settings, context, transport, http: None, cluster, host })
+        Ok(Self { topology, role, name, address, settings, context, transport, key, http: None, cluster, host })
     }
 
     async fn open(&self, listener: Option<&Listener>, rollback: &mut Rollback) -> Result<Opened, StartError> {
         let folder = &self.settings.directory;
         rollback.create_folder(folder)?;
         crate::permissions::tighten(folder);
+        rollback.add(Some(folder.join(FINALIZED_FILE)).filter(|path| is_missing(path)));
         // A voter's copy is kept even if this start fails, because others may rely on its vote.
         if self.is_root() && self.topology.voters().is_empty() {
             rollback.add(Some(folder.join("metadata")).filter(|path| is_missing(path)));
@@ -389,7 +397,7 @@ impl<'a> Process<'a> {
     }
 
     fn key(&self) -> NodeKey {
-        NodeKey::in_folder(&self.topology.data)
+        self.key.clone()
     }
 
     fn mode_option(&self) -> ModeOption {

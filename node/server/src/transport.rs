@@ -1,6 +1,8 @@
 //! The transport between a cluster's processes: plain TCP on one host or a trusted network, and elsewhere TLS over TCP
 //! or QUIC, with mutual certificates. A whole cluster uses one of them.
 
+mod proof;
+
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 #[cfg(feature = "quic")]
@@ -99,17 +101,18 @@ impl Transport {
         hello: &Hello,
         key: &NodeKey,
     ) -> Result<Connection<Out, In>, ConnectError> {
-        // A certificate is the proof, so the node key is not sent with one.
-        let key = Some(if self.has_certificates() { bytes::Bytes::new() } else { key.read() });
+        // A certificate is the proof, so an empty key only says that this is a node.
+        #[cfg(feature = "quic")]
+        let claim = Some(bytes::Bytes::new());
         let (mut via, _) = address::split(address);
         let mut transport = self;
         loop {
             match transport {
-                Self::Tcp => return tcp::connect_via(address, via, hello, key, DIAL_TIMEOUT).await,
+                Self::Tcp => return Box::pin(proof::dial(address, via, hello, key, DIAL_TIMEOUT)).await,
                 #[cfg(feature = "quic")]
-                Self::Tls(own) => return tls::connect_via(address, via, own, hello, key, DIAL_TIMEOUT).await,
+                Self::Tls(own) => return tls::connect_via(address, via, own, hello, claim, DIAL_TIMEOUT).await,
                 #[cfg(feature = "quic")]
-                Self::Quic(own) => return quic::connect_via(address, via, own, hello, key, DIAL_TIMEOUT).await,
+                Self::Quic(own) => return quic::connect_via(address, via, own, hello, claim, DIAL_TIMEOUT).await,
                 Self::Routed(route) => {
                     if via == route.advertised {
                         via = &route.local;
@@ -303,6 +306,7 @@ impl Incoming {
     pub(crate) async fn handshake(
         self,
         hello: &Hello,
+        key: &NodeKey,
         timeout: Duration,
         has_rights: bool,
         refusal: &dyn Fn(&Hello, Shown<'_>) -> Option<String>,
@@ -310,8 +314,8 @@ impl Incoming {
         #[cfg(feature = "quic")]
         let certificate = if has_rights { ClientCertificate::Optional } else { ClientCertificate::Required };
         match self {
-            Self::Tcp(stream) => tcp::accept_shown(stream, hello, timeout, refusal).await,
-            Self::SharedMemory(socket) => shm::accept_shown(socket, hello, timeout, refusal).await,
+            Self::Tcp(stream) => tcp::accept_shown(stream, hello, Some(key), timeout, refusal).await,
+            Self::SharedMemory(socket) => shm::accept_shown(socket, hello, Some(key), timeout, refusal).await,
             #[cfg(feature = "quic")]
             Self::Tls(stream, own) => tls::accept_shown(stream, &own, hello, timeout, certificate, refusal).await,
             #[cfg(feature = "quic")]

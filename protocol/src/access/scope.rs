@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_prefix_ends_in_a_slash_a_dot_or_a_star() {
-        for (written, shown, color) in [("a/", "a/*", "a/b"), ("a.", "a.*", "a.b"), ("a*", "a*", "ab"), ("*", "*", "")] {
+        for (written, shown, color) in [("a/", "a/*", "a/b"), ("a.", "a.*", "a.b"), ("a*", "a*", "ab"), ("*", "*", "")]
+        {
             assert!(scope(written).covers(color) && scope(written).includes(&Scope::exact(color)), "{written}");
             assert_eq!((scope(written).to_string(), scope(shown)), (shown.to_owned(), scope(written)));
         }

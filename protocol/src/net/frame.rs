@@ -46,6 +46,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.limit = MAX_FRAME_BYTES;
     }
 
+    /// Allows frames that are longer by `bytes`.
+    pub(super) fn extend_limit(&mut self, bytes: usize) {
+        self.limit += bytes;
+    }
+
     /// Returns the next frame without its header, or `None` if the stream ended between two frames. Cancellation safe.
     ///
     /// # Errors

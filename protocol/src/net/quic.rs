@@ -135,7 +135,7 @@ pub async fn connect_as<Out: Message, In: Message>(
     connect_with_key(address, credentials, hello, None, patience).await
 }
 
-/// Like [`connect_as`], for a node that presents its [node key](Shown::node_key).
+/// Like [`connect_as`], for a node, which [claims](Shown::claim) to be one with an empty `node_key`.
 ///
 /// # Errors
 /// A `ConnectError`, as for [`connect_as`].

@@ -26,7 +26,8 @@ use self::half::Half;
 pub use self::half::Polling;
 use self::ring::{Ring, Side};
 use super::accepted::Stream;
-use super::stream::{Halves, with_timeout};
+use super::proof::SharedKey;
+use super::stream::{Halves, Keyed, with_timeout};
 use super::{Accepted, ConnectError, NetError, Shown, resolver, tcp};
 use crate::api::Hello;
 
@@ -63,6 +64,7 @@ pub fn listen(address: SocketAddr) -> io::Result<UnixListener> {
 pub async fn accept_shown(
     socket: UnixStream,
     hello: &Hello,
+    key: Option<&dyn SharedKey>,
     patience: Duration,
     judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
 ) -> Result<Accepted, ConnectError> {
@@ -71,7 +73,7 @@ pub async fn accept_shown(
     let handshake = async {
         let (read, write) = offer(socket).await.map_err(|source| NetError::Io { peer: peer.clone(), source })?;
         let mut halves = Halves::new(read, write, &peer, tcp::map_io_error);
-        let greeting = halves.welcome(hello, None, judge).await?;
+        let greeting = halves.welcome_keyed(hello, None, key.map(|key| Keyed { key, listener: "" }), judge).await?;
         Ok(Accepted { greeting, stream: Stream::SharedMemory(halves) })
     };
     with_timeout(patience, &peer, handshake).await

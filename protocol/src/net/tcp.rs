@@ -2,6 +2,7 @@
 //! machine fails after about ten seconds, even with data in flight. If both sides enable [`shm`], it replaces TCP.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,7 +12,8 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::accepted::Stream;
 use super::presence::{Monitored, enable_keepalive, monitor};
-use super::stream::{Halves, with_timeout};
+use super::proof::{Proof, SharedKey};
+use super::stream::{Halves, Keyed, with_timeout};
 use super::{
     Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, address, resolver,
     shm,
@@ -65,7 +67,7 @@ pub async fn connect_as<Out: Message, In: Message>(
     connect_with_key(address, hello, None, patience).await
 }
 
-/// Like [`connect_as`], for a node that presents its [node key](Shown::node_key).
+/// Like [`connect_as`], for a node. A `node_key` that is not empty is sent in the clear, as 0.1.3 needs it.
 ///
 /// # Errors
 /// A `ConnectError`, as for [`connect_as`].
@@ -96,14 +98,48 @@ pub async fn connect_via<Out: Message, In: Message>(
             let theirs = halves.dial(hello, node_key).await?;
             return Ok(halves.connection(theirs));
         }
-        let stream = resolver::connect(via)
-            .await
-            .map_err(|source| ConnectError::Unreachable { address: address.to_owned(), source })?;
-        let mut halves = halves(stream, address)?;
+        let mut halves = halves(reach(address, via).await?, address)?;
         let theirs = halves.dial(hello, node_key).await?;
         Ok(halves.connection(theirs))
     };
     with_timeout(patience, address, handshake).await
+}
+
+/// Like [`connect_via`], for a node that [proves](super::proof) its key instead of sending it.
+///
+/// # Errors
+/// A `ConnectError`, as for [`connect_as`].
+pub async fn connect_proving<Out: Message, In: Message>(
+    address: &str,
+    via: &str,
+    hello: &Hello,
+    key: &dyn SharedKey,
+    patience: Duration,
+) -> Result<Proof<Connection<Out, In>>, ConnectError> {
+    let handshake = async {
+        if shm::is_wanted()
+            && let Some(mut halves) = shm::dial(address, via).await
+        {
+            let proof = halves.dial_proving(hello, Keyed { key, listener: "" }).await?;
+            return Ok(proof.map(|theirs| halves.connection(theirs)));
+        }
+        let stream = reach(address, via).await?;
+        let listener = canonical(stream.peer_addr(), address)?;
+        let mut halves = halves(stream, address)?;
+        let proof = halves.dial_proving(hello, Keyed { key, listener: &listener }).await?;
+        Ok(proof.map(|theirs| halves.connection(theirs)))
+    };
+    with_timeout(patience, address, handshake).await
+}
+
+async fn reach(address: &str, via: &str) -> Result<TcpStream, ConnectError> {
+    resolver::connect(via).await.map_err(|source| ConnectError::Unreachable { address: address.to_owned(), source })
+}
+
+/// The text of a socket address, which is the same at both ends of a direct connection to `peer`.
+fn canonical(address: io::Result<SocketAddr>, peer: &str) -> Result<String, NetError> {
+    let address = address.map_err(|source| NetError::Io { peer: peer.to_owned(), source })?;
+    Ok(SocketAddr::new(address.ip().to_canonical(), address.port()).to_string())
 }
 
 /// Does the handshake on an accepted socket within `patience`. A peer that is refused is told why.
@@ -124,23 +160,26 @@ pub async fn accept_if(
     patience: Duration,
     judge: impl Fn(&Hello) -> Option<String>,
 ) -> Result<Accepted, ConnectError> {
-    accept_shown(stream, hello, patience, move |theirs, _| judge(theirs)).await
+    accept_shown(stream, hello, None, patience, move |theirs, _| judge(theirs)).await
 }
 
-/// Like [`accept_if`], but `judge` also receives the peer's credentials.
+/// Like [`accept_if`], but `judge` also receives the peer's credentials. A node's claim is checked with `key`.
 ///
 /// # Errors
 /// A `ConnectError` that affects only this connection, as for [`accept`].
 pub async fn accept_shown(
     stream: TcpStream,
     hello: &Hello,
+    key: Option<&dyn SharedKey>,
     patience: Duration,
     judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
 ) -> Result<Accepted, ConnectError> {
     let peer = peer_of(&stream);
     let handshake = async {
+        let listener = canonical(stream.local_addr(), &peer)?;
         let mut halves = halves(stream, &peer)?;
-        let greeting = halves.welcome(hello, None, judge).await?;
+        let own = key.map(|key| Keyed { key, listener: &listener });
+        let greeting = halves.welcome_keyed(hello, None, own, judge).await?;
         Ok(Accepted { greeting, stream: Stream::Tcp(halves) })
     };
     with_timeout(patience, &peer, handshake).await

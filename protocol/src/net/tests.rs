@@ -65,9 +65,10 @@ impl Fixture {
         let (send, accepted) = mpsc::channel(8);
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let accepted =
-                    shm::accept_shown(socket, &Hello::node(cluster()), TIMEOUT, |theirs, _| wire::not_a_client(theirs))
-                        .await;
+                let accepted = shm::accept_shown(socket, &Hello::node(cluster()), None, TIMEOUT, |theirs, _| {
+                    wire::not_a_client(theirs)
+                })
+                .await;
                 if send.send(accepted.map(Accepted::into_connection)).await.is_err() {
                     return;
                 }
@@ -426,7 +427,8 @@ async fn the_handshake_carries_the_server_name() {
     let hello = Hello::node(cluster());
     let accept = async |expected: &str| {
         let judge = |_: &Hello, shown: Shown<'_>| (shown.server != expected).then(|| "another server".to_owned());
-        let accepted = tcp::accept_shown(listener.accept().await.unwrap().0, &hello, TIMEOUT, judge).await.unwrap();
+        let accepted =
+            tcp::accept_shown(listener.accept().await.unwrap().0, &hello, None, TIMEOUT, judge).await.unwrap();
         assert_eq!(accepted.server(), expected);
     };
     for server in ["replica-4", ""] {

@@ -12,7 +12,7 @@ pub struct Hello {
     pub cluster: ::prost::bytes::Bytes,
     #[prost(enumeration = "Role", tag = "3")]
     pub role: i32,
-    /// from a node that checks rights: its cluster's node key, or empty
+    /// empty from a node; only between it and a node of 0.1.3, its cluster's node key
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub node_key: ::core::option::Option<::prost::bytes::Bytes>,
     /// from the dialer: NAME of the address HOST:PORT/NAME, or empty
@@ -23,13 +23,28 @@ pub struct Hello {
     /// are ignored.
     #[prost(uint64, tag = "7")]
     pub capabilities: u64,
+    /// from a node that offers to prove its cluster's node key
+    #[prost(bytes = "bytes", tag = "8")]
+    pub nonce: ::prost::bytes::Bytes,
+    /// with a nonce: the IP address and port that the dialer has connected to
+    #[prost(string, tag = "9")]
+    pub dialed: ::prost::alloc::string::String,
+}
+/// Asks a node for the proof that it has offered. Another Welcome follows that proof.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Challenge {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub nonce: ::prost::bytes::Bytes,
+    /// the connection has arrived at another address than `Hello.dialed`
+    #[prost(bool, tag = "2")]
+    pub is_forwarded: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {
     /// the cause of a refusal
     #[prost(enumeration = "FailureCode", tag = "3")]
     pub code: i32,
-    #[prost(oneof = "welcome::Kind", tags = "1, 2")]
+    #[prost(oneof = "welcome::Kind", tags = "1, 2, 4")]
     pub kind: ::core::option::Option<welcome::Kind>,
 }
 /// Nested message and enum types in `Welcome`.
@@ -40,6 +55,8 @@ pub mod welcome {
         Accepted(super::Hello),
         #[prost(string, tag = "2")]
         Refused(::prost::alloc::string::String),
+        #[prost(message, tag = "4")]
+        Challenge(super::Challenge),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -44,27 +44,42 @@ fn frame(message: &impl prost::Message, out: &mut BytesMut) {
 
 /// Puts a frame with the client's hello at the end of `out`.
 pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
-    encode_dialer_hello(
-        hello,
-        HelloExtras { node_key: None, server: String::new(), capabilities: Capabilities::ALL },
-        out,
-    );
+    let extras = HelloExtras { node_key: None, offer: None, server: String::new(), capabilities: Capabilities::ALL };
+    encode_dialer_hello(hello, extras, out);
 }
 
 /// The fields of a dialer's hello that [`Hello`] lacks.
 pub(crate) struct HelloExtras {
-    /// The key that a node presents to another.
+    /// Empty from a node. Only between it and a node of 0.1.3, the key itself.
     pub(crate) node_key: Option<Bytes>,
+    pub(crate) offer: Option<Offer>,
     /// The server's name in the dialed address.
     pub(crate) server: String,
     /// The dialer's capabilities. Once decoded, only those that this program has too.
     pub(crate) capabilities: Capabilities,
 }
 
+/// A node's offer to prove its cluster's key.
+pub(crate) struct Offer {
+    pub(crate) nonce: Bytes,
+    /// The socket address that the dialer has connected to.
+    pub(crate) dialed: String,
+}
+
+/// The answer to a dialer's hello.
+pub(crate) enum Reply {
+    /// The end of the handshake, with the agreed capabilities.
+    Welcome(Welcome, Capabilities),
+    /// The request for the proof that the dialer has offered.
+    #[cfg_attr(not(feature = "net"), expect(dead_code, reason = "only a transport offers a proof"))]
+    Challenge { is_forwarded: bool },
+}
+
 /// Like [`encode_hello`], with the dialer's fields.
 pub(crate) fn encode_dialer_hello(hello: &Hello, extras: HelloExtras, out: &mut BytesMut) {
-    let HelloExtras { node_key, server, capabilities } = extras;
-    frame(&proto::Hello { node_key, server: Some(server), ..to_proto(hello, capabilities) }, out);
+    let HelloExtras { node_key, offer, server, capabilities } = extras;
+    let (nonce, dialed) = offer.map(|offer| (offer.nonce, offer.dialed)).unwrap_or_default();
+    frame(&proto::Hello { node_key, nonce, dialed, server: Some(server), ..to_proto(hello, capabilities) }, out);
 }
 
 /// The hello in a frame without its header.
@@ -79,10 +94,19 @@ pub fn decode_hello(frame: Bytes) -> Result<Hello, WireError> {
 pub(crate) fn decode_dialer_hello(frame: Bytes) -> Result<(Hello, HelloExtras), WireError> {
     let hello = proto::Hello::decode(frame)?;
     let capabilities = Capabilities::from_bits(hello.capabilities);
+    let theirs = from_proto(&hello)?;
+    let offer = (!hello.nonce.is_empty()).then_some(Offer { nonce: hello.nonce, dialed: hello.dialed });
     Ok((
-        from_proto(&hello)?,
-        HelloExtras { node_key: hello.node_key, server: hello.server.unwrap_or_default(), capabilities },
+        theirs,
+        HelloExtras { node_key: hello.node_key, offer, server: hello.server.unwrap_or_default(), capabilities },
     ))
+}
+
+/// Appends a frame with a [challenge](Reply::Challenge) to `out`.
+#[cfg(feature = "net")]
+pub(crate) fn encode_challenge(nonce: Bytes, is_forwarded: bool, out: &mut BytesMut) {
+    let kind = proto::welcome::Kind::Challenge(proto::Challenge { nonce, is_forwarded });
+    frame(&proto::Welcome { kind: Some(kind), code: 0 }, out);
 }
 
 /// Appends a frame with the node's answer to `out`. Its version must be the negotiated one, from the decoded hello that
@@ -111,11 +135,21 @@ pub fn decode_welcome(frame: Bytes) -> Result<Welcome, WireError> {
 
 /// Like [`decode_welcome`], with the agreed capabilities.
 pub(crate) fn decode_agreement(frame: Bytes) -> Result<(Welcome, Capabilities), WireError> {
+    match decode_reply(frame)? {
+        Reply::Welcome(welcome, agreed) => Ok((welcome, agreed)),
+        Reply::Challenge { .. } => Err(WireError::Malformed("the handshake asks for a proof that was not offered")),
+    }
+}
+
+/// Like [`decode_agreement`], for a dialer that has offered a proof.
+pub(crate) fn decode_reply(frame: Bytes) -> Result<Reply, WireError> {
+    use proto::welcome::Kind;
     match proto::Welcome::decode(frame)?.kind {
-        Some(proto::welcome::Kind::Accepted(hello)) => {
-            Ok((Welcome::Accepted(from_proto(&hello)?), Capabilities::from_bits(hello.capabilities)))
+        Some(Kind::Accepted(hello)) => {
+            Ok(Reply::Welcome(Welcome::Accepted(from_proto(&hello)?), Capabilities::from_bits(hello.capabilities)))
         }
-        Some(proto::welcome::Kind::Refused(reason)) => Ok((Welcome::Refused(reason), Capabilities::REQUIRED)),
+        Some(Kind::Refused(reason)) => Ok(Reply::Welcome(Welcome::Refused(reason), Capabilities::REQUIRED)),
+        Some(Kind::Challenge(challenge)) => Ok(Reply::Challenge { is_forwarded: challenge.is_forwarded }),
         None => Err(WireError::Malformed("the handshake response neither accepts nor refuses")),
     }
 }

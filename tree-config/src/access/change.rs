@@ -6,8 +6,8 @@ use flexlog_protocol::limits::MAX_COLOR_NAME_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ADMIN, ANYONE, Limit, MAX_GRANTS, MAX_LIMITS, MAX_TOKENS, NODE, Policy, Role, Scope, Subject, TokenRecord, composed,
-    token_id,
+    ADMIN, ANYONE, Limit, MAX_GRANTS, MAX_LIMITS, MAX_TOKENS, NODE, Policy, Role, Scope, Subject, TokenRecord,
+    composed, token_id,
 };
 
 /// The maximum length of a principal's name in bytes, the same as in a certificate.
@@ -335,7 +335,8 @@ mod tests {
     #[test]
     fn what_is_revoked_must_be_there_in_either_form_of_its_name() {
         let (principal, roles) = ("app".to_owned(), BTreeSet::from([Role::Read]));
-        let grant = Change::Grant { principal: principal.clone(), scope: Scope::exact("u\u{308}"), roles: roles.clone() };
+        let grant =
+            Change::Grant { principal: principal.clone(), scope: Scope::exact("u\u{308}"), roles: roles.clone() };
         let revoke = Change::Revoke { principal, scope: Scope::exact("\u{fc}"), roles };
         assert_eq!(on().changed(&grant, 0).unwrap().changed(&revoke, 0).unwrap().grants, on().grants);
         for change in [revoke, Change::RevokeToken(String::new()), Change::RevokeTokensOf("app".into())] {

@@ -36,7 +36,9 @@ fn the_largest_policy_fits() {
     let limit = Limit { rate: most, bytes: most, connections: most, sessions: most };
     let policy = Policy {
         tokens: (0..MAX_TOKENS).map(|nth| (principal(nth), token.clone())).collect(),
-        grants: (0..MAX_GRANTS).map(|nth| (principal(nth), [(Scope::exact(name(nth)), Role::ALL.into())].into())).collect(),
+        grants: (0..MAX_GRANTS)
+            .map(|nth| (principal(nth), [(Scope::exact(name(nth)), Role::ALL.into())].into()))
+            .collect(),
         limits: (0..MAX_LIMITS).map(|nth| (Subject::Colors(Scope::exact(name(nth))), limit)).collect(),
         ..Policy::default()
     };

@@ -307,7 +307,10 @@ mod tests {
     fn a_role_on_a_name_reaches_no_longer_name() {
         let grant = Change::Grant { principal: "app".into(), scope: Scope::exact("a"), roles: [Role::Admin].into() };
         let exact = app(&policy(&[]).changed(&grant, 0).unwrap(), 0);
-        assert_eq!(["a", "a.cursors", "ab", "a/1", ""].map(|color| exact.may(Action::Read, color)), [true, true, false, false, false]);
+        assert_eq!(
+            ["a", "a.cursors", "ab", "a/1", ""].map(|color| exact.may(Action::Read, color)),
+            [true, true, false, false, false]
+        );
         assert!(exact.may_as_partition(Action::Read, "a/1") && !exact.is_admin());
         let prefix = app(&policy(&[("app", Role::Admin, "a")]), 0);
         assert!(exact.has_lost(&prefix) && !prefix.has_lost(&exact));

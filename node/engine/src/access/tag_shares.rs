@@ -88,7 +88,9 @@ impl TagShares {
             let writable =
                 grants.iter().filter(|(_, roles)| roles.contains(&Role::Append) || roles.contains(&Role::Admin));
             let scopes: Vec<_> = writable.map(|(scope, _)| scope).collect();
-            for (color, _) in colors.iter().filter(|(_, name)| scopes.iter().any(|scope| scope.covers_as_partition(name))) {
+            for (color, _) in
+                colors.iter().filter(|(_, name)| scopes.iter().any(|scope| scope.covers_as_partition(name)))
+            {
                 self.writers.entry(*color).or_default().push(Arc::clone(&principal));
             }
         }
@@ -214,7 +216,8 @@ mod tests {
 
         /// A member that has just started. Each grant is a principal and the prefix that it may append to.
         fn restarted(&self, grants: [(&str, &str); 2]) -> [TagShares; 1] {
-            let grants = grants.map(|(who, prefix)| (who.into(), [(Scope::prefix(prefix), [Role::Append].into())].into()));
+            let grants =
+                grants.map(|(who, prefix)| (who.into(), [(Scope::prefix(prefix), [Role::Append].into())].into()));
             let colors: Vec<_> = (0..).zip(&self.0).map(|(id, (name, _))| (Color(id), (*name).into())).collect();
             let mut shares = TagShares::default();
             shares.set_writers(self, &Policy { grants: grants.into(), ..Policy::default() }, &colors);

@@ -7,6 +7,7 @@ use std::fmt::{self, Write as _};
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::access::MAX_TOKEN_SECRET_BYTES;
@@ -15,6 +16,8 @@ use flexlog_protocol::small_file;
 use flexlog_text::encoding::read_secret;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
+
+use super::peers::Peers;
 
 /// Prefixes of tokens and node keys, so that people and secret scanners recognise them.
 const TOKEN_PREFIX: &str = "flexlog_";
@@ -30,10 +33,14 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-fn generate(prefix: &str) -> io::Result<String> {
+pub(crate) fn random_bits() -> io::Result<[u8; 32]> {
     let mut bits = [0; 32];
     SystemRandom::new().fill(&mut bits).map_err(|_| io::Error::other("the system's random number generator failed"))?;
-    Ok(format!("{prefix}{}", hex(&bits)))
+    Ok(bits)
+}
+
+fn generate(prefix: &str) -> io::Result<String> {
+    Ok(format!("{prefix}{}", hex(&random_bits()?)))
 }
 
 /// Generates an access token.
@@ -94,18 +101,44 @@ pub(crate) struct NodeKey {
     path: PathBuf,
     /// Whether the file is the operator's shared secret rather than a generated key.
     is_shared: bool,
+    peers: Arc<Peers>,
 }
 
 impl NodeKey {
     /// The key of the cluster whose process folders are inside `folder`.
     pub(crate) fn in_folder(folder: &Path) -> Self {
-        Self { path: folder.join("node.key"), is_shared: false }
+        Self { path: folder.join("node.key"), is_shared: false, peers: Arc::default() }
     }
 
     /// The key in a [shared secret's](read_shared_secret) file, which must be valid now.
     pub(crate) fn from_secret_file(path: &Path) -> Result<Self, String> {
         read_shared_secret(path)?;
-        Ok(Self { path: path.to_owned(), is_shared: true })
+        Ok(Self { path: path.to_owned(), is_shared: true, peers: Arc::default() })
+    }
+
+    /// The key as the process with this folder uses it. `has_cluster`: the folder has been used in a cluster.
+    pub(crate) fn of_process(self, folder: &Path, has_cluster: bool) -> Self {
+        Self { peers: Arc::new(Peers::of_process(folder, has_cluster)), ..self }
+    }
+
+    /// Whether a node that this one dials must prove the key.
+    pub(crate) fn is_required(&self) -> bool {
+        self.is_shared || self.peers.must_prove()
+    }
+
+    /// Whether a node that this one dials may run 0.1.3, and is then sent the key.
+    pub(crate) fn may_be_sent(&self) -> bool {
+        self.peers.may_be_previous_release()
+    }
+
+    /// Learns whether the cluster checks rights. While it does not, its processes may have different generated keys.
+    pub(crate) fn observe_rights(&self, are_on: bool) {
+        self.peers.require_proofs(are_on);
+    }
+
+    /// Learns the cluster's level.
+    pub(crate) fn observe_level(&self, level: u32) {
+        self.peers.observe_level(level, || !self.read().is_empty());
     }
 
     pub(crate) fn is_shared(&self) -> bool {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Role;
-use flexlog_protocol::net::{Accepted, ConnectError, Shown};
+use flexlog_protocol::net::{Accepted, ConnectError, NodeClaim, Shown};
 use flexlog_tree_config::raft::{Connect, Host};
 use flexlog_tree_config::served::AskingConnection;
 
@@ -62,25 +62,24 @@ impl Connect for Connector {
 /// process's own copy.
 pub(crate) struct EarlyVoter<'a> {
     host: &'a Host,
-    key: &'a NodeKey,
     needs_proof: bool,
 }
 
 impl<'a> EarlyVoter<'a> {
     /// With `always_needs_proof`, a peer must authenticate even while rights are off.
-    pub(crate) fn new(host: &'a Host, key: &'a NodeKey, always_needs_proof: bool) -> Self {
+    pub(crate) fn new(host: &'a Host, key: &NodeKey, always_needs_proof: bool) -> Self {
         // Without a copy, only the node key shows that the cluster may have rights.
         let has_rights = host.has_rights().unwrap_or_else(|| !key.read().is_empty());
-        Self { host, key, needs_proof: always_needs_proof || has_rights }
+        Self { host, needs_proof: always_needs_proof || has_rights }
     }
 
     /// The reason to refuse a peer. `has_node_certificate`: its certificate is that of one of the cluster's processes.
     pub(crate) fn refusal(&self, shown: Shown<'_>, has_node_certificate: bool) -> Option<String> {
-        match (shown.certificate, shown.node_key) {
+        match (shown.certificate, shown.claim) {
             _ if !self.needs_proof => None,
-            (Some(_), Some(_)) if has_node_certificate => None,
+            (Some(_), claim) if has_node_certificate && claim != NodeClaim::None => None,
             (Some(_), _) => Some("its certificate is not that of one of the cluster's processes".to_owned()),
-            (None, Some(shown)) if self.key.is(shown) => None,
+            (None, NodeClaim::Key) => None,
             (None, _) => Some(
                 "it lacks this node's key: give both the same --secret-file, or copy node.key from the data folder \
                  here to its own"

@@ -19,7 +19,6 @@ use flexlog_tree_config::{Embedded, nodes};
 
 use super::Options;
 use super::folder::{Identity, replicas_in, unwritable};
-use crate::access::secret::NodeKey;
 use crate::error::StartError;
 use crate::logging;
 use crate::options::{FIRST_SHARD, Options as Storage, SsdPlace};
@@ -45,9 +44,7 @@ pub(super) async fn convert(options: &Options, address: &str) -> Result<(), Star
     if is_missing(&directory.join("metadata/journal")) {
         return Err(not_of_up());
     }
-    if let Some(file) = &options.secret_file {
-        NodeKey::from_secret_file(file).map_err(StartError::Access)?;
-    }
+    let key = options.key()?;
     // Its lock keeps `flexlog up` and other conversions out until this returns.
     let metadata = Embedded::open(directory.join("metadata"))?;
     let cluster = operations::cluster(&metadata).await?.ok_or_else(not_of_up)?.id;
@@ -67,6 +64,7 @@ pub(super) async fn convert(options: &Options, address: &str) -> Result<(), Star
     nodes::convert(&metadata, &options.record(&identity.name, address)).await?;
     identity.cluster = Some(cluster);
     identity.voters = operations::cluster(&metadata).await?.map(|record| record.voters()).unwrap_or_default();
+    key.of_process(directory, true).observe_level(tree.level());
     identity.write(directory)?;
     for file in tree.shards.iter().flat_map(|record| retention_files(storage, record.shard)) {
         // A file that stays is merely unused.

@@ -26,6 +26,7 @@ pub(super) async fn join(node: &Rc<LocalNode>) -> Result<Option<Ended>, StartErr
     sole_voter::confirm(node).await;
     let cluster = node.connector.cluster();
     let (_, tree) = read_tree(&*node.metadata).await?;
+    node.connector.key.observe_level(tree.level());
     node.lineage.join(&Recovery::of(&tree).history());
     if node.lineage.is_ended() {
         return Ok(Some(Ended::Replace));

@@ -13,7 +13,7 @@ use flexlog_admin::health::LOBBY;
 use flexlog_admin::node::NodeList;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
 use flexlog_protocol::api::{Answer, Failure, Hello, Request, Role, Status};
-use flexlog_protocol::net::{self, NetError, NodeConnection, Shown};
+use flexlog_protocol::net::{self, NetError, NodeClaim, NodeConnection, Shown};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -50,8 +50,8 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
     let is_node = Cell::new(false);
     let credential = Cell::new(Credential::Nothing);
     let refusal = |theirs: &Hello, shown: Shown<'_>| {
-        is_proven.set(shown.has_node_certificate || shown.node_key.is_some_and(|shown| key.is(shown)));
-        is_node.set(shown.node_key.is_some());
+        is_proven.set(shown.has_node_certificate || shown.claim == NodeClaim::Key);
+        is_node.set(shown.claim != NodeClaim::None);
         credential.set(shown.certificate.map_or(Credential::Nothing, |name| Credential::Certificate(name.to_owned())));
         let wants_gateway = shown.server.is_empty();
         match theirs.role {
@@ -73,7 +73,7 @@ async fn admit(node: &Rc<LocalNode>, incoming: Incoming) {
     };
     let own = hello(node.connector.cluster(), Role::Node);
     // The peer learns why a handshake fails.
-    let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, true, &refusal).await else { return };
+    let Ok(accepted) = incoming.handshake(&own, key, HANDSHAKE_TIMEOUT, true, &refusal).await else { return };
     if accepted.hello().role == Role::Metadata {
         return voter.serve(accepted).await;
     }

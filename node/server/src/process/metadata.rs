@@ -182,7 +182,7 @@ impl StartupAcceptor {
             Role::Metadata => voter.refusal(shown, shown.certificate.is_some_and(is_process)),
         };
         let own = hello(self.own.cluster(), Role::Node);
-        if let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, false, &refusal).await {
+        if let Ok(accepted) = incoming.handshake(&own, key, HANDSHAKE_TIMEOUT, false, &refusal).await {
             voter.serve(accepted).await;
         }
     }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::access::{AccessRefusal, AccessRequest, partition_of};
 use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_protocol::net::Shown;
+use flexlog_protocol::net::{NodeClaim, Shown};
 use flexlog_protocol::{Color, open_files, topic};
 use flexlog_tree_config::access::{ANYONE, Policy, composed};
 use flexlog_tree_config::{ColorName, Metadata, Revision};
@@ -279,30 +279,31 @@ impl Rights {
     pub(super) fn credential(&self, shown: Shown<'_>) -> Credential {
         let tree = self.catalog.tree();
         let positions = tree.positions.iter().map(|record| record.name.as_str());
-        match (shown.certificate, shown.node_key) {
-            (Some(_), Some(_)) if self.mode.is_node() && shown.has_node_certificate => Credential::Node,
+        let claims_node = shown.claim != NodeClaim::None;
+        match (shown.certificate, shown.claim) {
+            (Some(_), _) if claims_node && self.mode.is_node() && shown.has_node_certificate => Credential::Node,
             (Some(name), _) if self.mode.is_node() => Credential::Certificate(name.to_owned()),
-            (Some(name), key) if !self.mode.is_single_process() && is_process_name(name, positions) => {
-                // Without a key field, even an empty one, the peer is a gateway that acts for others.
-                if key.is_some() { Credential::Node } else { Credential::Nothing }
+            (Some(name), _) if !self.mode.is_single_process() && is_process_name(name, positions) => {
+                // Without the claim, the peer is a gateway that acts for others.
+                if claims_node { Credential::Node } else { Credential::Nothing }
             }
             (Some(name), _) => Credential::Certificate(name.to_owned()),
-            (None, Some(key)) if self.mode.is_keyed() && self.access.key.is(key) => Credential::Node,
+            (None, NodeClaim::Key) if self.mode.is_keyed() => Credential::Node,
             (None, _) => Credential::Nothing,
         }
     }
 
     /// Audits a peer that failed to authenticate as a node, and returns the reason for its refusal.
     pub(super) fn unproven(&self, shown: Shown<'_>) -> String {
-        let why = match shown.node_key {
-            None => "it did not authenticate as a node: update its program".to_owned(),
-            Some(_) if self.mode.is_keyed() && self.mode.is_node() => {
+        let why = match shown.claim {
+            NodeClaim::None => "it did not authenticate as a node: update its program".to_owned(),
+            _ if self.mode.is_keyed() && self.mode.is_node() => {
                 format!("it lacks the secret of '{}': give all nodes the same --secret-file", self.name)
             }
-            Some(_) if self.mode.is_keyed() => {
+            _ if self.mode.is_keyed() => {
                 format!("it lacks this node's key: copy node.key from the data folder of '{}' to its own", self.name)
             }
-            Some(_) => "its certificate is not that of one of the cluster's processes".to_owned(),
+            _ => "its certificate is not that of one of the cluster's processes".to_owned(),
         };
         let audit_key = AuditKey {
             requester: Requester { principal: shown.certificate.unwrap_or(ANYONE).into(), ..Requester::node() },
@@ -444,6 +445,10 @@ impl Rights {
                 _ = due.tick() => {}
             }
             let policy = self.access.policy();
+            // A generated key exists only once rights are on.
+            if self.mode.maintains_access() && self.mode.is_keyed() && (policy.is_on || self.access.key.is_shared()) {
+                self.access.key.observe_level(self.catalog.tree().level());
+            }
             if let Some(links) = self.mode.links()
                 && policy.is_on
                 && self.has_unproven_links.take()

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use flexlog_engine::OWN;
 use flexlog_protocol::ShardId;
 use flexlog_protocol::api::{Answer, Hello, Request, Role};
-use flexlog_protocol::net::{self, Accepted, NodeConnection, Shown, in_process};
+use flexlog_protocol::net::{self, Accepted, NodeClaim, NodeConnection, Shown, in_process};
 use flexlog_protocol::open_files::Reserved;
 use flexlog_replica::ConnId;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -215,9 +215,9 @@ impl Server {
             let proven = self.rights.credential(shown);
             let is_node = proven == Credential::Node;
             credential.set(proven);
-            let claims_node = theirs.role != Role::Client || shown.node_key.is_some();
+            let claims_node = theirs.role != Role::Client || shown.claim != NodeClaim::None;
             is_exempt.set(is_node || claims_node && !needs_proof());
-            let has_wrong_secret = !is_node && shown.node_key.is_some_and(|key| !key.is_empty());
+            let has_wrong_secret = !is_node && shown.claim == NodeClaim::WrongKey;
             match theirs.role {
                 // A node asks for the cluster as a client, and must learn then why it could not join.
                 Role::Client if has_wrong_secret && always_needs_proof => Some(self.rights.unproven(shown)),
@@ -233,7 +233,8 @@ impl Server {
         };
         let admits_anonymous = if self.mode.is_gateway() { self.access().admits_anonymous() } else { policy.is_on };
         let hello = self.hello();
-        let handshake = Box::pin(incoming.handshake(&hello, HANDSHAKE_TIMEOUT, admits_anonymous, &refusal));
+        let key = &self.access().key;
+        let handshake = Box::pin(incoming.handshake(&hello, key, HANDSHAKE_TIMEOUT, admits_anonymous, &refusal));
         let Some(outcome) = ticket.until_evicted(handshake).await else { return };
         let accepted = match outcome {
             Ok(accepted) => accepted,

@@ -30,6 +30,10 @@ impl Dialer {
         Self { transport, key, cluster }
     }
 
+    pub(crate) fn key(&self) -> &NodeKey {
+        &self.key
+    }
+
     pub(super) fn transport(&self) -> &Transport {
         &self.transport
     }
