@@ -11,6 +11,23 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 /// Far above the largest of these files: a bundle of all public CAs has less than 1 MiB.
 const MAX_BYTES: usize = 16 * MIB;
+/// The length of the shortest secret that any program accepts.
+const MIN_SECRET_BYTES: usize = 16;
+/// The last words of paths that are not taken for secrets.
+const FILE_ENDINGS: [&str; 7] = ["crt", "json", "key", "pem", "secret", "token", "txt"];
+
+/// The path of a secret's file, for a message. The part that does not exist is left out if it may be the secret itself,
+/// given in place of its file.
+#[must_use]
+pub fn secret_path(path: &Path) -> String {
+    let existing = path.ancestors().find(|ancestor| ancestor.symlink_metadata().is_ok()).unwrap_or(Path::new(""));
+    let missing = path.strip_prefix(existing).unwrap_or(path).to_string_lossy();
+    let ending = missing.rsplit(['.', '/']).next().unwrap_or_default();
+    if missing.len() < MIN_SECRET_BYTES || FILE_ENDINGS.contains(&ending) {
+        return path.display().to_string();
+    }
+    existing.join("[hidden: this may be the secret, not its file]").display().to_string()
+}
 
 /// Reads a whole file, pipe or device.
 ///
@@ -64,6 +81,22 @@ mod tests {
     use std::os::fd::AsRawFd as _;
 
     use super::*;
+
+    #[test]
+    fn a_secret_in_place_of_its_file_is_not_shown() {
+        let folder = tempfile::tempdir().unwrap();
+        let secrets = ["flexlog_0123456789abcdef", "/0123456789/abcdef+A==", "{\n\"key\": \"0123456789\"}"];
+        for secret in secrets.map(Path::new) {
+            for path in [secret, &folder.path().join(secret)] {
+                assert!(!secret_path(path).contains("0123"), "{}", secret_path(path));
+            }
+        }
+        let existing = folder.path().join("flexlog_0123456789abcdef");
+        File::create(&existing).unwrap();
+        for path in [&existing, Path::new("missing"), Path::new("/missing/folder/of/admin.token")] {
+            assert_eq!(secret_path(path), path.display().to_string());
+        }
+    }
 
     #[test]
     fn files_pipes_and_devices_are_read_up_to_the_limit() {

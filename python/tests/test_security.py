@@ -94,6 +94,14 @@ def test_a_blank_token_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         Client("127.0.0.1:1")
 
 
+def test_a_token_in_place_of_its_file_is_not_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FLEXLOG_TOKEN_FILE", "flexlog_0123456789abcdef")
+    with pytest.raises(FileNotFoundError, match="must name a file") as raised:
+        Client("http://127.0.0.1:1")
+    assert "0123" not in repr(raised.value) + str(raised.value)
+    assert raised.value.__context__ is None
+
+
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
 def test_another_encoding_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
     file = tmp_path / "token"

@@ -5,9 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use flexlog_cache::site::DEFAULT_NAME;
 use flexlog_client::{Client, ConnectError};
-use flexlog_service::connect::{
-    CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, parse_token, wait_for_log,
-};
+use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, parse_token, wait_for_log};
 
 use crate::Outcome;
 
@@ -23,7 +21,7 @@ pub(crate) struct ConnectArgs {
     #[arg(long, env = "FLEXLOG_TOKEN", hide_env_values = true, value_name = "SECRET", value_parser = parse_token)]
     token: Option<String>,
     /// A file that holds a token: FILE for the site's own log, ADDR=FILE for another site's. May be repeated.
-    #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "[ADDR=]FILE")]
+    #[arg(long, env = "FLEXLOG_TOKEN_FILE", hide_env_values = true, value_name = "[ADDR=]FILE")]
     token_file: Vec<String>,
     /// Connect by TLS or QUIC without a client certificate, trusting the CA in this file. Given like --token-file.
     #[arg(long, env = "FLEXLOG_CA", value_name = "[ADDR=]FILE")]

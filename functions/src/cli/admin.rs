@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use clap::Args;
+use flexlog_protocol::small_file::secret_path;
 use flexlog_service::connect::{CONNECT_TIMEOUT, parse_token};
 use flexlog_service::http::client::{self, error_chain};
 use flexlog_service::variables;
@@ -38,7 +39,7 @@ fn read_token(file: &Path) -> Outcome<String> {
     let token = read_secret(file).map_err(|error| error.to_string());
     let token = token.and_then(|token| parse_token(&token).map_err(|_| "it is empty".to_owned()));
     let advice = "Correct --token-file or FLEXLOG_TOKEN_FILE";
-    Ok(token.map_err(|why| format!("cannot read a token from {}: {why}. {advice}", file.display()))?)
+    Ok(token.map_err(|why| format!("cannot read a token from {}: {why}. {advice}", secret_path(file)))?)
 }
 
 /// These variables are often set for the log, and `--worker` may name a server that must not see its token.

@@ -430,7 +430,8 @@ impl<'a> Process<'a> {
         let Some(address) = self.topology.addresses().find(|address| !is_configured && !is_loopback(address)) else {
             return Ok(());
         };
-        if operations::cluster(metadata).await?.is_some() && flexlog_tree_config::access::policy(metadata).await?.is_on {
+        if operations::cluster(metadata).await?.is_some() && flexlog_tree_config::access::policy(metadata).await?.is_on
+        {
             return Ok(());
         }
         Err(self.mode_option().refusal(address))

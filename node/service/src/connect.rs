@@ -67,7 +67,7 @@ pub struct CredentialArgs {
     #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true, value_name = "SECRET", value_parser = parse_token)]
     pub token: Option<String>,
     /// A file that holds the token.
-    #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, env = "FLEXLOG_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Connect by TLS or QUIC without a client certificate, trusting the CA in this file, a copy of ca.pem.
     #[cfg(feature = "quic")]
@@ -121,7 +121,7 @@ impl CredentialArgs {
         let is_argument = self.token.is_some() && self.token.as_deref() != in_environment;
         let Some(file) = self.token_file.as_ref().filter(|_| !is_argument) else { return Ok(self.token.clone()) };
         let failed = |why: &str| {
-            let file = file.display();
+            let file = flexlog_protocol::small_file::secret_path(file);
             io::Error::other(format!("cannot read a token from {file}: {why}. Correct --token-file or its variable"))
         };
         let text = read_secret(file).map_err(|error| failed(&error.to_string()))?;

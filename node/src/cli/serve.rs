@@ -96,13 +96,13 @@ struct SecurityArgs {
     #[arg(long, value_enum, value_name = "MODE", ignore_case = true)]
     access: Option<Mode>,
     /// A file with a secret of 16 bytes or more that all nodes share. It admits nodes, and works as an admin's token.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, hide_env_values = true, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     /// Use TLS with the certificate in this PEM file. It is reloaded when it changes.
     #[arg(long, value_name = "FILE", requires_all = ["key", "ca"])]
     cert: Option<PathBuf>,
     /// The private key of the certificate.
-    #[arg(long, value_name = "FILE", requires = "cert")]
+    #[arg(long, hide_env_values = true, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     /// The CA that has signed the certificates of all nodes.
     #[arg(long, value_name = "FILE")]

@@ -8,6 +8,9 @@ from pathlib import Path
 
 logger = logging.getLogger("flexlog")
 
+_MIN_SECRET_LENGTH = 16
+_FILE_ENDINGS = {"crt", "json", "key", "pem", "secret", "token", "txt"}
+
 
 class Token:
     def __init__(self, token: str | None) -> None:
@@ -58,7 +61,26 @@ def _version(file: Path) -> tuple[int, ...]:
 
 
 def _read(file: Path) -> str:
-    data = file.read_bytes()
+    try:
+        data = file.read_bytes()
+    except OSError as error:
+        if not _may_be_token(file):
+            raise
+        failure = OSError(error.errno, f"{error.strerror}: FLEXLOG_TOKEN_FILE must name a file, not hold the token")
+    else:
+        return _parse(file, data)
+    # Raised here, so that it has no context with the path.
+    raise failure
+
+
+def _may_be_token(file: Path) -> bool:
+    """Whether the path has a missing part that may be the token itself, which no message may show."""
+    existing = next(path for path in (file, *file.parents) if os.path.lexists(path))
+    missing = str(file.relative_to(existing))
+    return len(missing) >= _MIN_SECRET_LENGTH and re.split(r"[./]", missing)[-1] not in _FILE_ENDINGS
+
+
+def _parse(file: Path, data: bytes) -> str:
     # Windows PowerShell writes UTF-16.
     has_utf_16_mark = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = data.decode("utf-16" if has_utf_16_mark else "utf-8-sig", errors="replace")

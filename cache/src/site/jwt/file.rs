@@ -44,7 +44,7 @@ impl KeyFile {
     }
 
     fn open(path: &Path, parse: Parser) -> Result<Self, KeyError> {
-        let name = path.display().to_string();
+        let name = small_file::secret_path(path);
         let watcher = Watcher::new(&[path], CHECK_INTERVAL);
         let set = read(path, parse).map_err(|why| KeyError::Source { name: name.clone(), why })?;
         let mut loaded = Loaded::new(name);

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use flexlog_protocol::net::pem::read_pem;
+use flexlog_protocol::small_file::secret_path;
 use rustls::CertificateError;
 
 use crate::core::Cell;
@@ -71,7 +72,7 @@ pub const HIDDEN_ADDRESS: &str = "an ambiguous address (percent-encode '@', '/',
 /// Reads the file that a TLS parameter names.
 pub fn read_tls_file(parameter: &str, path: &Path) -> Result<Vec<u8>, String> {
     let pem = read_pem(path).map(String::into_bytes);
-    pem.map_err(|error| format!("cannot read {parameter} {}: {error}: check the path", path.display()))
+    pem.map_err(|error| format!("cannot read {parameter} {}: {error}: check the path", secret_path(path)))
 }
 
 /// The next step after an I/O error, which may come from TLS.

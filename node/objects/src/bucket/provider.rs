@@ -92,7 +92,7 @@ impl Provider {
                 if name.ends_with("_FILE")
                     || matches!(*name, "GOOGLE_SERVICE_ACCOUNT" | "GOOGLE_APPLICATION_CREDENTIALS")
                 {
-                    check_size(name, Path::new(value.trim()))?;
+                    check_file(name, Path::new(value.trim()))?;
                 }
                 let key = name.to_ascii_lowercase().parse().map_err(|error| self.invalid(error))?;
                 options.push((key, value.trim().to_owned()));
@@ -106,15 +106,17 @@ impl Provider {
     }
 }
 
-/// `object_store` reads files of credentials itself, without a limit. It also reports their other faults.
-fn check_size(variable: &str, path: &Path) -> Result<(), Failure> {
+/// `object_store` reads files of credentials itself, without a limit. It also reports their other faults, with a path
+/// that may be the credentials.
+fn check_file(variable: &str, path: &Path) -> Result<(), Failure> {
     // A pipe can be read only once.
     if path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo()) {
         return Ok(());
     }
+    let shown = small_file::secret_path(path);
     match small_file::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-            let cause = format!("cannot read {}: {error}", path.display());
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge || Path::new(&shown) != path => {
+            let cause = format!("cannot read {shown}: {error}");
             Err(Failure::new(ErrorKind::Invalid, cause, &format!("Correct {variable}")))
         }
         _ => Ok(()),

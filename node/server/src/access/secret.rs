@@ -74,7 +74,7 @@ pub fn write_new(path: &Path, secret: &str) -> io::Result<()> {
 /// The file is unreadable, or the secret has fewer than 16 bytes or more than 64 KiB.
 pub fn read_shared_secret(path: &Path) -> Result<String, String> {
     let invalid = |why: &str| {
-        let path = path.display();
+        let path = small_file::secret_path(path);
         format!("cannot use {path} as the secret: {why}. Give all nodes one file, as from `openssl rand -hex 32`")
     };
     // The secret is read again for each connection, which a pipe or a device would not allow.

@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::net::pem::read_pem;
+use flexlog_protocol::small_file::secret_path;
 use flexlog_protocol::watcher::{Check, Watcher};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
@@ -99,11 +100,11 @@ impl ResolvesServerCert for Reloading {
 
 fn load(certificate: &Path, key: &Path) -> io::Result<Arc<CertifiedKey>> {
     let invalid = |why: &dyn Display| {
-        let files = format!("{} with {}", certificate.display(), key.display());
+        let files = format!("{} with {}", secret_path(certificate), secret_path(key));
         io::Error::other(format!("cannot use {files}: {why}; give a certificate and its private key in PEM"))
     };
     let read =
-        |path: &Path| read_pem(path).map_err(|error| invalid(&format!("cannot read {}: {error}", path.display())));
+        |path: &Path| read_pem(path).map_err(|error| invalid(&format!("cannot read {}: {error}", secret_path(path))));
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(certificate)?.as_bytes()).collect();
     let chain = chain.map_err(|error| invalid(&error))?;
     let mut failure = invalid(&"no private key found");

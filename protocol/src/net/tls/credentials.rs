@@ -32,7 +32,7 @@ pub enum CredentialsError {
     #[error("invalid certificate name '{0}': expected letters, digits, '.', '_' and '-', and not '{CA_NAME}'")]
     Name(String),
     /// A file is missing, or cannot be read.
-    #[error("cannot read {}: {source}. {next}", path.display())]
+    #[error("cannot read {}: {source}. {next}", crate::small_file::secret_path(path))]
     Unreadable {
         /// The file.
         path: PathBuf,
