@@ -1,7 +1,7 @@
 //! Exporting a domain to a file, and importing one.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Seek, Write};
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -99,9 +99,10 @@ struct Checked {
 impl Checked {
     fn open(path: &Path) -> Result<Self> {
         let name = if path == "-" { "the input".to_owned() } else { path.display().to_string() };
-        let file = seekable(path).map_err(|error| format!("cannot read {name}: {error}. Name an exported file"))?;
+        let (file, input) =
+            open_twice(path).map_err(|error| format!("cannot read {name}: {error}. Name an exported file"))?;
         let invalid = |why| format!("{name} {why}");
-        let mut reader = Reader::new(BufReader::new(&file)).map_err(invalid)?;
+        let mut reader = Reader::new(BufReader::new(input)).map_err(invalid)?;
         let mut module = None;
         let mut entries = 0;
         loop {
@@ -149,21 +150,34 @@ impl Checked {
     }
 }
 
-/// Opens a file that can be read twice. A pipe is copied to a temporary file.
-fn seekable(path: &Path) -> io::Result<File> {
-    let mut pipe: Box<dyn io::Read> = if path == "-" {
+/// Returns a file that has the input once that was read to its end, and the input. A pipe is copied only as it is read,
+/// so that a wrong one is refused at its first line.
+fn open_twice(path: &Path) -> io::Result<(File, Box<dyn Read>)> {
+    let pipe: Box<dyn Read> = if path == "-" {
         Box::new(io::stdin())
     } else {
         let file = File::open(path)?;
         if file.metadata()?.is_file() {
-            return Ok(file);
+            return Ok((file.try_clone()?, Box::new(file)));
         }
         Box::new(file)
     };
-    let mut copy = tempfile::tempfile()?;
-    io::copy(&mut pipe, &mut copy)?;
-    copy.rewind()?;
-    Ok(copy)
+    let copy = tempfile::tempfile()?;
+    Ok((copy.try_clone()?, Box::new(Tee { pipe, copy })))
+}
+
+/// Writes what it reads to a file.
+struct Tee {
+    pipe: Box<dyn Read>,
+    copy: File,
+}
+
+impl Read for Tee {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.pipe.read(buffer)?;
+        self.copy.write_all(&buffer[..len])?;
+        Ok(len)
+    }
 }
 
 /// Returns a line that says what was imported.

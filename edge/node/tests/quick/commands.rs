@@ -107,6 +107,8 @@ fn a_copy_runs_the_same_module_and_answers_retries_and_a_damaged_file_creates_no
     }
     edges[1].post("/copy/hello").assert_matches(404, "no such domain");
 
+    let endless = run(&["import", "copy", "/dev/zero", "--primary", at]).unwrap_err();
+    assert!(endless.contains("is not an export"), "{endless}");
     run(&["import", "copy", &path, "--primary", at]).unwrap();
     edges[1].post("/copy/hello").assert_matches(200, "hi");
     assert_eq!(admin(at, "get copy key").unwrap(), "value");
