@@ -10,6 +10,8 @@
 {{- if eq $.Values.access "rights" }}
 {{- $_ := required (printf "workers.%s.tokenSecret is not set: name a Secret with the workers' token" $application) $worker.tokenSecret }}
 {{- $args = append $args "--auth" }}
+{{- else }}
+{{- $args = append $args "--access=open" }}
 {{- end }}
 {{- $labels := include "flexlog.releaseLabels" $ | fromYaml }}
 {{- $labels = merge $labels (dict "app.kubernetes.io/component" "worker" "app.kubernetes.io/part-of" $application) }}
