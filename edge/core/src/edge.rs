@@ -227,6 +227,13 @@ impl Edge {
         });
     }
 
+    /// Ends a call whose user no longer waits for it, so that it is not sent again. An earlier copy may still commit.
+    pub fn abandon(&mut self, id: CallId) {
+        if self.calls.contains_key(&id) {
+            self.end(id, End::Unknown);
+        }
+    }
+
     fn end_if(&mut self, should_end: impl Fn(&Pending) -> bool) {
         let unsent = if self.is_connected { End::Busy } else { End::NoLeader };
         for (id, call) in self.calls.extract_if(.., |_, call| should_end(call)) {

@@ -18,6 +18,7 @@ use clap::Args;
 use flexlog_client::{Client, ConnectError};
 use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, wait_for_log};
 use flexlog_service::exposure::ExposureArgs;
+use flexlog_service::freeze::Freezes;
 use flexlog_service::http::server;
 use tokio::sync::Semaphore;
 
@@ -168,7 +169,9 @@ impl RunningPrimary {
         let node = Node { client, address, options, runs, engine, metrics, exports, is_stopping };
         let registry = Registry::start(node).await?;
         let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        tokio::spawn(accept(listener, registry.clone(), connections.clone()));
+        let freezes = Arc::new(Freezes::default());
+        tokio::spawn(accept(listener, registry.clone(), connections.clone(), freezes.clone()));
+        tokio::spawn(async move { freezes.watch().await });
         Ok(Self { address: bound, registry, connections })
     }
 
@@ -199,7 +202,7 @@ async fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> b
     tokio::time::timeout(timeout, poll).await.is_ok()
 }
 
-async fn accept(listener: Listener, registry: Arc<Registry>, connections: Arc<Semaphore>) {
+async fn accept(listener: Listener, registry: Arc<Registry>, connections: Arc<Semaphore>, freezes: Arc<Freezes>) {
     while let Ok(permit) = connections.clone().acquire_owned().await {
         if connections.available_permits() == 0 {
             tracing::warn!(
@@ -208,9 +211,9 @@ async fn accept(listener: Listener, registry: Arc<Registry>, connections: Arc<Se
         }
         match listener.accept().await {
             Ok(incoming) => {
-                let registry = registry.clone();
+                let (registry, freezes) = (registry.clone(), freezes.clone());
                 tokio::spawn(async move {
-                    serve::serve(&registry, incoming).await;
+                    serve::serve(&registry, &freezes, incoming).await;
                     drop(permit);
                 });
             }

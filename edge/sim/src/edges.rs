@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flexlog_edge::admin::AdminCall;
 use flexlog_edge::edge::{End, Output};
-use flexlog_edge::message::Answer;
+use flexlog_edge::message::{Answer, Request};
 use flexlog_edge::run::{Outcome, Source};
 use flexlog_edge::{CallId, Edge, Input, Key, Keys, Versioned, Versions};
 use flexlog_testkit::simulation::Dice;
@@ -197,6 +197,12 @@ impl World {
     fn drain(&mut self, site: usize) {
         for output in self.edges[site].edge.outputs() {
             match output {
+                // The user has left, or the edge was frozen.
+                Output::Send(Request::Call(call)) if call.copy > 1 && self.rng.percent(10) => {
+                    self.count("calls abandoned");
+                    self.edges[site].edge.abandon(call.exec.id);
+                    self.drain(site);
+                }
                 Output::Send(request) => self.request(site, request),
                 Output::End(id, end) => self.end(id.0 as usize, self.injector.tamper_with_end(id, end)),
             }

@@ -11,7 +11,7 @@ use flexlog_edge::edge::{self, End};
 use flexlog_edge::limits::INPUT_BYTES;
 use flexlog_service::http::health;
 use flexlog_service::http::response::{self, Response};
-use flexlog_service::http::server::{Closing, Config, WhenFull};
+use flexlog_service::http::server::{Closing, Config, Receipt, WhenFull};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::header::{self, HeaderName, HeaderValue};
@@ -112,7 +112,14 @@ impl Frontend {
         let no_primary = || Reply::error(503, "the primary is away, and nothing was written: try again");
         let no_domain = || Reply::error(404, "there is no such domain: `flexlog-edge deploy` makes one");
         let link = self.domains.link(domain).await.map_err(|_| no_primary())?.ok_or_else(no_domain)?;
-        let (end, answer) = match link.call(input).await {
+        let receipt = head.extensions.get::<Receipt>();
+        if receipt.is_some_and(Receipt::is_late) {
+            return Err(Reply::error(
+                503,
+                "this edge was paused while the call waited, and nothing was written: try again",
+            ));
+        }
+        let (end, answer) = match link.call(input, receipt.cloned()).await {
             End::Valid(reply) | End::Ran(reply) if reply.is_refusal() => ("refused", Err(reply)),
             End::Valid(reply) => ("valid", Ok((reply, "edge"))),
             End::Ran(reply) => ("ran", Ok((reply, "primary"))),

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_edge::edge::{Config, End, Output};
-use flexlog_edge::message::Answer;
+use flexlog_edge::message::{Answer, Request};
 use flexlog_edge::run::{Outcome, Source};
 use flexlog_edge::system::{CODE, Code, SystemCall};
 use flexlog_edge::{CallId, Edge, Input, Key, Keys, Versioned, Versions};
+use flexlog_service::http::server::Receipt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
@@ -72,6 +73,15 @@ struct Caller {
     /// Set while the run is in progress.
     run: Option<Cancel>,
     lines: Vec<String>,
+    /// `None` unless the call is a user's request.
+    receipt: Option<Receipt>,
+}
+
+impl Caller {
+    /// Whether the user may have repeated the call at another edge, and made later ones.
+    fn may_have_left(&self) -> bool {
+        self.answer.is_closed() || self.receipt.as_ref().is_some_and(Receipt::is_late)
+    }
 }
 
 impl Link {
@@ -213,12 +223,12 @@ impl Link {
         self.local.as_ref().map_or(function, |local| local.functions.label(function))
     }
 
-    /// Calls a function of the domain's module. The call continues if this future is dropped.
-    pub(super) async fn call(self: &Arc<Self>, input: Input) -> End {
+    /// Calls a function of the domain's module. If this future is dropped, only a call that was sent continues.
+    pub(super) async fn call(self: &Arc<Self>, input: Input, receipt: Option<Receipt>) -> End {
         let Some(Local { functions, .. }) = &self.local else { return self.call_primary(input).await };
         let id = CallId(rand::random());
         let cancel = Cancel::default();
-        let (has_begun, answer) = self.begin(id, &input, Some(cancel.clone()));
+        let (has_begun, answer) = self.begin(id, &input, Some(cancel.clone()), receipt);
         let function = input.function.clone();
         if has_begun {
             let task = Task { input, source: Box::new(Cached(self.clone(), id)), data: None, is_finish: false, cancel };
@@ -237,12 +247,18 @@ impl Link {
     /// Sends a call to the primary, without a run at the edge.
     pub(crate) async fn call_primary(&self, input: Input) -> End {
         let id = CallId(rand::random());
-        let (_, answer) = self.begin(id, &input, None);
+        let (_, answer) = self.begin(id, &input, None, None);
         self.ended(id, Outcome::incomplete(), Vec::new());
         answer.await.map_or(End::Unknown, |(end, _)| end)
     }
 
-    fn begin(&self, id: CallId, input: &Input, run: Option<Cancel>) -> (bool, oneshot::Receiver<(End, Vec<String>)>) {
+    fn begin(
+        &self,
+        id: CallId,
+        input: &Input,
+        run: Option<Cancel>,
+        receipt: Option<Receipt>,
+    ) -> (bool, oneshot::Receiver<(End, Vec<String>)>) {
         let (answer, answered) = oneshot::channel();
         let has_begun = self.with(|inner| {
             panics::inject("link", &input.function);
@@ -250,7 +266,7 @@ impl Link {
                 _ = answer.send((End::NoLeader, Vec::new()));
                 return false;
             }
-            inner.callers.insert(id, Caller { answer, run, lines: Vec::new() });
+            inner.callers.insert(id, Caller { answer, run, lines: Vec::new(), receipt });
             inner.edge.begin(self.start.elapsed(), id, input.clone())
         });
         (has_begun, answered)
@@ -348,8 +364,15 @@ impl Link {
     }
 
     fn handle_outputs(&self, inner: &mut Inner) {
+        let mut has_abandoned = false;
         for output in inner.edge.outputs() {
             match output {
+                Output::Send(Request::Call(call))
+                    if inner.callers.get(&call.exec.id).is_some_and(Caller::may_have_left) =>
+                {
+                    inner.edge.abandon(call.exec.id);
+                    has_abandoned = true;
+                }
                 Output::Send(request) => {
                     let bytes = request.bytes();
                     // Without its outbox the connection ends, and the next one resends everything.
@@ -362,9 +385,12 @@ impl Link {
                 }
             }
         }
+        if has_abandoned {
+            self.handle_outputs(inner);
+        }
     }
 
-    fn answer(&self, Caller { answer, run, lines }: Caller, end: End) {
+    fn answer(&self, Caller { answer, run, lines, .. }: Caller, end: End) {
         if let (Some(run), Some(local)) = (run, &self.local) {
             local.functions.cancel(&run);
         }

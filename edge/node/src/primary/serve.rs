@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use flexlog_service::freeze::Freezes;
+
 use super::export;
 use super::registry::Registry;
 use crate::net::{AcceptedConnection, AdminRequest, Frame, FromPrimary, Incoming, ToPrimary};
@@ -11,7 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// While the log is unreachable, a report has what the primary knows, including the domains' problems.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn serve(registry: &Registry, incoming: Incoming) {
+pub(super) async fn serve(registry: &Registry, freezes: &Freezes, incoming: Incoming) {
+    let arrival = freezes.arrival();
     let mut connection: AcceptedConnection = match incoming.handshake().await {
         Ok(connection) => connection,
         Err(error) => return tracing::debug!("{error}"),
@@ -20,7 +23,16 @@ pub(super) async fn serve(registry: &Registry, incoming: Incoming) {
     let received = tokio::time::timeout(TIMEOUT, connection.receiver.recv(&mut frames)).await;
     let last = match (frames.into_iter().next(), received) {
         (Some(Frame(first)), _) => {
-            respond(registry, first, &mut connection).await.unwrap_or_else(|why| vec![FromPrimary::Refused(why)])
+            let may_write = may_write(&first);
+            let response = respond(registry, first, &mut connection);
+            // After a freeze, its sender may have given a request up. An edge resends the calls that are still awaited.
+            let response = if may_write {
+                freezes.unless_delayed(arrival, || false, response).await
+            } else {
+                Some(response.await)
+            };
+            let Some(response) = response else { return };
+            response.unwrap_or_else(|why| vec![FromPrimary::Refused(why)])
         }
         (None, Ok(Err(error))) => vec![FromPrimary::Refused(format!("the primary cannot read the request: {error}"))],
         (None, _) => return,
@@ -32,6 +44,20 @@ pub(super) async fn serve(registry: &Registry, incoming: Incoming) {
         }
     };
     _ = tokio::time::timeout(TIMEOUT, close).await;
+}
+
+fn may_write(first: &ToPrimary) -> bool {
+    match first {
+        ToPrimary::Open(_)
+        | ToPrimary::AdminRequest(
+            AdminRequest::Create { .. } | AdminRequest::Move { .. } | AdminRequest::Delete { .. },
+        ) => true,
+        ToPrimary::AdminRequest(AdminRequest::Report)
+        | ToPrimary::Deployments
+        | ToPrimary::Details
+        | ToPrimary::Export { .. }
+        | ToPrimary::Request(_) => false,
+    }
 }
 
 /// Returns the connection's last messages.

@@ -1,8 +1,10 @@
 //! Starting before the log, stopping with calls in flight, panics, and crashes during commands.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use flexlog_client::{Client, Tag};
 use flexlog_edge::record::{self, Home};
@@ -66,6 +68,27 @@ fn a_stopping_edge_answers_its_calls_and_delivers_their_writes() {
         primary.events("intent_done") > 0.0
     });
     assert!(is_delivered);
+}
+
+#[test]
+fn a_call_that_has_waited_in_a_frozen_edge_is_not_executed() {
+    let fixture = Fixture::new();
+    let primary = fixture.primary(&PAUSE);
+    deploy(primary.address(), "d", slow_module(&fixture, 0), &PAUSE).unwrap();
+    let edge = edge(primary.address(), &PAUSE);
+    edge.warm("/d/quick");
+
+    edge.signal(Signal::STOP);
+    let mut user = TcpStream::connect(edge.address()).unwrap();
+    user.write_all(b"POST /d/slow HTTP/1.1\r\nhost: localhost\r\ncontent-length: 0\r\n\r\n").unwrap();
+    // The length of the freeze.
+    thread::sleep(Duration::from_secs(2));
+    edge.signal(Signal::CONT);
+    let mut response = String::new();
+    user.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains("nothing was written"), "{response}");
+    assert!(run(&["get", "d", "k", "--primary", primary.address()]).is_err());
+    until("the edge serves again", || edge.post("/d/slow").status == 200);
 }
 
 #[test]
