@@ -7,7 +7,7 @@ import { type Attempt, captureContext } from "./effect.js";
 import type { Execution } from "./execution.js";
 import { type IfConverted, type Recorded, type Returned, encode, encodeText } from "./json.js";
 import { type Operation, Pending } from "./operation.js";
-import { fnv1a } from "./random.js";
+import { identityOf } from "./order.js";
 import { checkOptions } from "./shared/options.js";
 
 export interface CallOptions {
@@ -279,7 +279,7 @@ export class CallContext implements MessageContext {
     if (options !== undefined) fields += retryField(options, name);
     const given = options?.arguments;
     const json = given === undefined ? undefined : encode(given, `the arguments of effect '${name}'`);
-    const identity = fnv1a(json ?? Function.prototype.toString.call(code)).toString(36);
+    const identity = identityOf(json ?? Function.prototype.toString.call(code));
     const isLimited = Number.isFinite(options?.attempts);
     const effect = { name, code, arguments: json, identity, isLimited, inContext: captureContext() };
     return this.#execution.submit("effect", fields, this.#isShielded, effect);

@@ -76,7 +76,7 @@ export interface FunctionOptions<I> {
   limits?: readonly Limit[];
   /**
    * Checks the input before the function runs, as a schema's `parse` does. If it throws, the call fails, or is stuck
-   * if a schedule or consumer started it. It runs in every replay, on the real clock.
+   * if a schedule or consumer started it. It runs in every replay, with the clock at the call's start.
    */
   parse?: (input: unknown) => I;
 }

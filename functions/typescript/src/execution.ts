@@ -29,6 +29,8 @@ const WAITS_FOR_NOTHING =
 
 /** The operations that can be dropped, cancelled and shielded. */
 export const WAITS = new Set(["sleep", "promise", "signal", "receive", "effect", "call"]);
+/** The operations whose failure means that something was not stored or sent. */
+const CHANGES = new Set(["write", "delete", "send", "append", "notify", "post"]);
 
 /** In place of an operation's number, for a cancellation's error of which the worker needs no report. */
 const ALREADY_OBSERVED = -1;
@@ -38,6 +40,7 @@ const usedCode = new WeakSet<object>();
 
 /** An operation without an answer. */
 interface Open {
+  kind: string;
   operation: Pending<unknown>;
   effect: Effect | undefined;
   /** The name of the signal that it waits for. */
@@ -70,6 +73,9 @@ export class Execution implements Owner {
   readonly #open = new Map<number, Open>();
   /** Operations that failed before anything awaited them, and errors that came after the function's end. */
   readonly #failed: [operation: Pending<unknown> | undefined, message: string][] = [];
+  /** The changes that have failed, and those of their errors that an async helper has not caught. */
+  readonly #refused: { kind: string; operation: Pending<unknown>; message: string }[] = [];
+  readonly #uncaught = new Set<Failure>();
   readonly #effectsByHash = new Map<number, number>();
   /** Exceptions of async helpers that the function has not awaited so far. */
   readonly #unhandled = new Set<{ error: unknown }>();
@@ -96,6 +102,10 @@ export class Execution implements Owner {
     this.now = start.now;
   }
 
+  get #hasSucceeded(): boolean {
+    return this.#result?.startsWith('"done"') === true;
+  }
+
   get #hasReturned(): boolean {
     return this.#result !== undefined;
   }
@@ -118,6 +128,7 @@ export class Execution implements Owner {
   async #run({ parse, run }: Implementation, inputError: string | undefined): Promise<string> {
     const name = this.start.function;
     let input: unknown = this.start.input ?? null;
+    this.#order.receive(input);
     try {
       if (inputError === undefined && parse !== undefined) {
         ({ value: input, defaults: this.defaults } = parseInput(parse, this, this.#keptDefaults));
@@ -178,8 +189,16 @@ export class Execution implements Owner {
     const { operation, effect, signal } = open;
     if (signal !== undefined && !fail) this.#receivedSignals.add(signal);
     if (operation.isWait) this.#endedWaits++;
-    if (!fail) return operation.settle({ value: effect ? this.#restore(op, effect, done, note) : done });
+    if (effect !== undefined && memo) this.#order.onResult(effect, splitMemo(memo)[0]);
+    if (!fail) {
+      // The call waits only to learn that the change was made. A helper must not keep it from ending.
+      if (this.#hasReturned && CHANGES.has(open.kind) && !this.#hasOpenEffect()) return;
+      const value = effect ? this.#restore(op, effect, done, note) : done;
+      this.#order.receive(value);
+      return operation.settle({ value });
+    }
 
+    if (CHANGES.has(open.kind)) this.#refused.push({ kind: open.kind, operation, message: fail.message });
     if (effect !== undefined && this.#hasReturned) {
       if (fail.kind !== "cancelled") this.#failed.push([undefined, `effect '${effect.name}': ${fail.message}`]);
       // A helper's own retry loop would keep the call from ending.
@@ -189,6 +208,10 @@ export class Execution implements Owner {
     }
     const cancelledOp = cancellation ? op : ALREADY_OBSERVED;
     operation.settle({ kind: fail.kind, message: fail.message, cancelledOp: bringsError ? cancelledOp : undefined });
+  }
+
+  #hasOpenEffect(): boolean {
+    return this.#open.values().some((open) => open.effect);
   }
 
   /** Checks the memo of an effect's first run. Returns whether it has defaults. */
@@ -218,7 +241,12 @@ export class Execution implements Owner {
   /** An async helper has failed. That is reported unless the function awaits it later: call the result then. */
   onUnhandledRejection(error: unknown): () => void {
     const rejection = { error };
-    if (asFailure(error) === undefined) this.#unhandled.add(rejection);
+    const failure = asFailure(error);
+    if (failure !== undefined) {
+      if (this.#refused.length > 0) this.#uncaught.add(failure);
+      return () => void this.#uncaught.delete(failure);
+    }
+    this.#unhandled.add(rejection);
     return () => void this.#unhandled.delete(rejection);
   }
 
@@ -241,8 +269,9 @@ export class Execution implements Owner {
       this.#listener.onBug(WAITS_FOR_NOTHING);
     }
     const outlasting = this.#hasReturned ? [...this.#open.values()].filter((open) => open.effect) : undefined;
-    const hasEnded = outlasting?.length === 0;
+    const hasEnded = outlasting?.length === 0 && !this.#awaitsChange();
     if (hasEnded) {
+      if (this.#hasSucceeded) this.#reportLostChange();
       for (const { error } of this.#unhandled) this.#failed.push([undefined, describeError(error)]);
       for (const [operation, message] of this.#failed) {
         if (!operation?.isWatched) this.warn(`it never awaited this error: ${message}`, true);
@@ -255,13 +284,28 @@ export class Execution implements Owner {
     return { text: lines.join(""), hasEnded, started };
   }
 
+  /** A call must not succeed before it knows that none of its changes was refused. */
+  #awaitsChange(): boolean {
+    return this.#hasSucceeded && this.#open.values().some(({ kind }) => CHANGES.has(kind));
+  }
+
+  #reportLostChange(): void {
+    const uncaught = new Set([...this.#uncaught].map(({ message }) => message));
+    const lost = this.#refused.find(({ operation, message }) => !operation.isHandled || uncaught.has(message));
+    if (lost === undefined) return;
+    const advice = "Correct the operation, or await it and handle its Failure";
+    this.#listener.onBug(
+      `the function never awaited its '${lost.kind}', which was refused: ${lost.message}. ${advice}`,
+    );
+  }
+
   /**
    * A successful function keeps what it has started and left alone. A helper that nobody awaits looks like one that has
    * lost a race, so its operation is kept only if no wait has ended that could have won.
    */
   #onReturn(): void {
     this.#lateFrom = this.nextOp;
-    if (!this.#result?.startsWith('"done"')) return;
+    if (!this.#hasSucceeded) return;
     for (const open of this.#open.values()) {
       open.isKept = !open.operation.isAwaited || open.waitsBefore === this.#endedWaits;
     }
@@ -299,7 +343,15 @@ export class Execution implements Owner {
     // An exception could come up in a timer's callback and end the process, so the operation just never settles.
     if (!this.mayAct()) return new Pending(this);
     const excess = findExcess(fields, `the operation '${kind}'`);
-    if (excess !== undefined) return this.refuse(excess);
+    if (excess !== undefined) {
+      const operation = this.refuse<T>(excess);
+      if (CHANGES.has(kind) || kind === "call") this.#refused.push({ kind, operation, message: excess });
+      return operation;
+    }
+    if (CHANGES.has(kind) || kind === "call" || effect?.arguments !== undefined) {
+      const mistaken = this.#order.findMistaken(effect?.arguments ?? `{${fields.slice(1)}}`);
+      if (mistaken !== undefined && mistaken.name !== effect?.name) this.#onSwap(mistaken);
+    }
     if (signal !== undefined && this.#receivedSignals.has(signal)) {
       // The worker's own text, so that the call's page shows it once.
       const advice = "to take each value once, use `receive`, and send messages";
@@ -312,7 +364,7 @@ export class Execution implements Owner {
     const operation = new Pending<T>(this, isWait ? () => this.#drop(op) : undefined);
     operation.followsCancellation = this.cancellation.isKnown;
     const waitsBefore = this.#endedWaits;
-    this.#open.set(op, { operation, effect, signal, isShielded, waitsBefore, isKept: this.#isKeptTurn });
+    this.#open.set(op, { kind, operation, effect, signal, isShielded, waitsBefore, isKept: this.#isKeptTurn });
     if (this.defaults !== undefined) this.trace = fnv1a(`${this.trace} ${kind}${fields}`);
     if (isUnaware) this.#lines.push('{"unaware":{}}\n');
     if (isShielded) fields += ',"shield":true';

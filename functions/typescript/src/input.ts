@@ -1,20 +1,18 @@
 // Applies a function's `parse` option. It runs in every replay, and the call must keep the values that it generates.
 //
-// A default from the clock is set to the call's start, so it is the same in each run. All defaults also go into the
+// The clock stands at the call's start, so what follows from it is the same in each run. All defaults also go into the
 // memo of the first effects, as a JSON object by their paths, and a replay takes them from there. Stored calls depend
 // on both.
 
+import { atTime } from "./clock.js";
 import type { Execution } from "./execution.js";
 import { type Members, type Path, formatPath, hasToJson, isContainer } from "./json.js";
 
 /** A memo has at most 1,024 bytes. */
 const MAX_DEFAULTS_BYTES = 960;
-/** A time in ISO 8601, or in seconds or milliseconds since 1970. */
-const TIME = /\d{4}-\d\d-\d\d(?:T\d\d:\d\d(?::\d\d(?:\.\d{3}Z)?)?)?|(?<![\d.])[12]\d{9}(?:\d{3})?(?!\d)/g;
+/** A time in ISO 8601, or in milliseconds since 1970. */
+const TIME = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z|(?<![\d.])[12]\d{12}(?!\d)/g;
 
-const MAX_CLOCKS = 1000;
-/** The functions, paths and offsets of defaults that have moved with the clock. */
-const clocks = new Set<string>();
 type Parse = (input: unknown) => unknown;
 type Parsed = { value: unknown; defaults: string | undefined };
 
@@ -41,35 +39,45 @@ function fromText(text: string, model: unknown): unknown {
   }
 }
 
-/** Parses an input. One that a check against the clock refuses by now is judged as of the call's start. */
-function parseAsOf(began: number, parse: () => unknown): unknown {
-  try {
-    return parse();
-  } catch (refusal) {
-    // Only here, since some libraries recognize the class `Date` by its identity. The code may keep a reference.
-    const real = Date;
-    const now = () => (globalThis.Date === stopped ? began : real.now());
-    const stopped: DateConstructor = new Proxy(real, {
-      construct: (_, values, type) => Reflect.construct(real, values.length > 0 ? values : [now()], type),
-      get: (_, name) => (name === "now" ? now : Reflect.get(real, name)),
-    });
-    globalThis.Date = stopped;
-    try {
-      return parse();
-    } catch {
-      throw refusal;
-    } finally {
-      globalThis.Date = real;
-    }
+/** Copies the dates that a library has left unconverted in `stopped`, since it did not recognize the class. */
+function restoreDates(stopped: unknown, real: unknown, seen = new Set<unknown>()): void {
+  if (!isContainer(stopped) || !isContainer(real) || stopped === real || seen.has(real)) return;
+  seen.add(real);
+  for (const [key, member] of Object.entries(real)) {
+    const isUnconverted = member instanceof Date && stopped[key] != null && !(stopped[key] instanceof Date);
+    if (isUnconverted) Reflect.set(stopped, key, member);
+    else restoreDates(stopped[key], member, seen);
   }
+}
+
+/**
+ * Parses an input as of the call's start. Some libraries recognize the class `Date` by its identity, so a second run
+ * has the real one. It counts alone if the first has not read the clock, or has refused the input.
+ */
+function parseAsOf(began: number, parse: () => unknown): { value: unknown; isStopped: boolean } {
+  let isStopped = false;
+  let value: unknown;
+  try {
+    value = atTime(began, parse, () => (isStopped = true));
+  } catch {
+    isStopped = false;
+  }
+  if (!isStopped) return { value: parse(), isStopped };
+  try {
+    restoreDates(value, parse());
+  } catch {
+    // A time that had to be in the future stays valid.
+  }
+  return { value, isStopped };
 }
 
 /** `kept` has the `defaults` of an earlier run. Only with `isExact` are random ones told from others. May throw. */
 export function parseInput(parse: Parse, execution: Execution, kept: string | undefined, isExact = !!kept): Parsed {
   const { input = null, now: began } = execution.start;
   // Some validators write their defaults into the argument. The array gives the whole input an owner.
-  const run = () => [parseAsOf(began, () => parse(structuredClone(input)))];
-  const [before, parsed, after] = [Date.now(), run(), Date.now()];
+  const parseCopy = () => parseAsOf(began, () => [parse(structuredClone(input))]);
+  const run = () => parseCopy().value;
+  const [before, { value: parsed, isStopped }, after] = [Date.now(), parseCopy(), Date.now()];
   const earlier = JSON.parse(kept ?? "{}") as Members;
   const [random, constant]: [string[], string[]] = [[], []];
   const path: Path = [];
@@ -77,28 +85,21 @@ export function parseInput(parse: Parse, execution: Execution, kept: string | un
   const pick = (root: unknown) => path.reduce((outer, key) => (outer as Members | undefined)?.[key], root);
   let second: unknown, later: unknown, inputText: string | undefined;
 
-  /** A time that only happens to be the present must stay, such as a deadline for which the call has slept. */
-  function rewind(found: string, text: string, isAdded: boolean): string {
+  /**
+   * No clock can be stopped for a reference that was taken earlier, as in `.default(Date.now)`. A time that only
+   * happens to be the present must stay, such as a deadline for which the call has slept.
+   */
+  function rewind(found: string, isAdded: boolean): string {
     const isIso = found.includes("-");
-    const format = (time: number) => (isIso ? new Date(time).toISOString() : String(time)).slice(0, found.length);
-    inputText ??= JSON.stringify(input);
-    if (found.length !== (isIso ? 24 : 13)) {
-      if (found < format(before) || found > format(after)) return found;
-      if (inputText.search(TIME) < 0) return format(began);
-      if (!kept && found !== format(began)) execution.warn("a default from the clock may have changed: use ctx.now()");
-      return found;
-    }
     const time = isIso ? Date.parse(found) : Number(found);
     const offset = Math.floor((time - before) / 1000) * 1000;
     if (!(time - offset <= after)) return found;
-    const key = `${execution.start.function} ${path.join()} ${offset}`;
-    if (!(offset === 0 && isAdded && !inputText.includes(found)) && !clocks.has(key)) {
+    if (offset !== 0 || !isAdded || isStopped || (inputText ??= JSON.stringify(input)).includes(found)) {
       // Does it move with the clock? In workerd the clock stands while code runs, so the wait for a tick has a limit.
-      for (let tries = 0; tries < 50_000 && Date.now() <= after;) tries++;
-      if (toText(pick((later ??= run()))) === text) return found;
-      if (isAdded && offset !== 0 && clocks.size < MAX_CLOCKS) clocks.add(key);
+      if (later === undefined) for (let tries = 0; tries < 50_000 && Date.now() <= after;) tries++;
+      if (toText(pick((later ??= run())))?.includes(found) ?? true) return found;
     }
-    return format(began + offset);
+    return isIso ? new Date(began + offset).toISOString() : String(began + offset);
   }
 
   /** Returns what replaces the value, if anything. */
@@ -115,7 +116,7 @@ export function parseInput(parse: Parse, execution: Execution, kept: string | un
     if (text === undefined) return undefined;
     const name = formatPath(path.slice(1));
     const isRandom = other !== value && roughly(toText(other)) !== roughly(text);
-    const rewound = text.replace(TIME, (found) => rewind(found, text, sent === undefined));
+    const rewound = text.replace(TIME, (found) => rewind(found, sent === undefined));
     const wanted = toText(earlier[name]) ?? rewound;
     if (isRandom || sent === undefined) (isRandom ? random : constant).push(`${JSON.stringify(name)}:${wanted}`);
     if (isRandom && kept !== undefined && !(name in earlier)) {
@@ -149,5 +150,5 @@ export function parseInput(parse: Parse, execution: Execution, kept: string | un
   const fits = (entry: string) => (bytes += entry.replace(/[^ -~]/g, "...").length + 1) <= MAX_DEFAULTS_BYTES;
   const fitting = [...random, ...constant].filter(fits);
   if (bytes > MAX_DEFAULTS_BYTES && !isExact) return parseInput(parse, execution, kept, true);
-  return { value: parsed[0], defaults: bytes > 0 ? `{${fitting.join()}}` : undefined };
+  return { value: (parsed as [unknown])[0], defaults: bytes > 0 ? `{${fitting.join()}}` : undefined };
 }

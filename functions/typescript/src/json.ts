@@ -83,6 +83,9 @@ function findFlawInObject(value: object, ancestors: object[], path: Path): strin
     return `${describeInstance(value)}: convert it to plain objects, arrays, strings and numbers`;
   }
   ancestors.pop();
+  if (hasToJson(value) && JSON.stringify(value) !== JSON.stringify(Array.isArray(value) ? [...value] : { ...value })) {
+    return "changed by its method toJSON: pass the result of that method, or a plain copy";
+  }
   return undefined;
 }
 

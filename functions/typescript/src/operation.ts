@@ -44,6 +44,7 @@ export class Pending<T> implements Operation<T> {
   #isDropped = false;
   #isWatched = false;
   #awaits = 0;
+  #hasCatch = false;
   #promise: Promise<T> | undefined;
   #watchers: ((outcome: Outcome) => void)[] | undefined;
 
@@ -89,6 +90,11 @@ export class Pending<T> implements Operation<T> {
     return this.#isWatched;
   }
 
+  /** Whether any code gets a failure. */
+  get isHandled(): boolean {
+    return this.isAwaited || this.#hasCatch;
+  }
+
   settle(outcome: Outcome): void {
     if (this.#isDropped) return;
     this.#outcome = outcome;
@@ -130,6 +136,7 @@ export class Pending<T> implements Operation<T> {
   ): Promise<A | B> {
     const promise = this.#awaited();
     const derived = promise.then(onValue, onError);
+    if (onError) this.#hasCatch = true;
     // The operation's failure must not end the process just because a callback was attached to it.
     if (!onError) promise.catch(() => void derived.catch(ignore));
     // `await` and the combinators pass both callbacks.
@@ -153,6 +160,7 @@ export class Pending<T> implements Operation<T> {
   #chained<U>(promise: Promise<U>): Promise<U> {
     const get = () => (this.#awaits++, Promise);
     const value: Promise<U>["then"] = (onValue, onError) => {
+      if (onError) this.#hasCatch = true;
       if (!onValue || !onError) this.#awaits--;
       return this.#chained(Promise.prototype.then.call(promise, onValue, onError) as Promise<never>);
     };

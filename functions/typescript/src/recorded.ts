@@ -142,10 +142,14 @@ function isWrapped(value: unknown): boolean {
 /** Called with a description of what the function needs and the journal lacks. */
 type OnLost = (what: string) => never;
 
+const standIns = new WeakSet<object>();
+
+export const isStandIn = (value: object) => standIns.has(value);
+
 /** An object that has only the given fields. Every question about anything else is refused, since it has no answer. */
 function standIn(what: string, fields: object | undefined, onLost: OnLost): object {
   const refuse = (name: string | symbol) => onLost(`'${String(name)}' of ${what}`);
-  return new Proxy(fields ?? {}, {
+  const proxy = new Proxy(fields ?? {}, {
     get: (target, name) => {
       if (Object.hasOwn(target, name)) return Reflect.get(target, name);
       // Promises and JSON.stringify look for these in every value.
@@ -155,6 +159,8 @@ function standIn(what: string, fields: object | undefined, onLost: OnLost): obje
     ownKeys: (target) => (fields === undefined ? onLost(what) : Reflect.ownKeys(target)),
     getPrototypeOf: () => onLost(what),
   });
+  standIns.add(proxy);
+  return proxy;
 }
 
 /** They are not enumerable, so that the array equals one with the same elements. */

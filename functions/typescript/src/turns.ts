@@ -4,6 +4,7 @@
 // awaited. By default that ends the process, and it would do so again in every replay.
 
 import { asFailure } from "./errors.js";
+import { logError } from "./warnings.js";
 
 type Task = () => void;
 /** Returns what to call if the rejection is handled after all. */
@@ -80,8 +81,7 @@ function containInDeno(): void {
   optional.addEventListener?.("unhandledrejection", (event) => {
     if (openTurns === 0) return;
     event.preventDefault();
-    // oxlint-disable-next-line no-console -- the only output that needs no permission
-    if (asFailure(event.reason) === undefined) console.error("an async helper has failed:", event.reason);
+    if (asFailure(event.reason) === undefined) logError(undefined, "an async helper has failed", event.reason);
   });
 }
 

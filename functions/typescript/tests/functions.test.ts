@@ -326,7 +326,7 @@ test("misuse makes the call stuck, with advice", async () => {
   for (const [run, expected] of cases) await assert.rejects(call(run), isStuck(expected));
 });
 
-test("a refused operation fails, and causes a warning unless it is awaited", async (t) => {
+test("a refused operation fails, and is reported unless it is awaited", async (t) => {
   const warn = t.mock.method(console, "warn", () => {});
   const cases: [(ctx: Context) => Promise<unknown>, RegExp][] = [
     [(ctx) => ctx.write(cells, "k".repeat(500), "x".repeat(1_044_000)), /more than 1044480/],
@@ -344,11 +344,12 @@ test("a refused operation fails, and causes a warning unless it is awaited", asy
     assert.equal(warn.mock.callCount(), 0);
     for (const rest of [() => {}, (ctx: Context) => ctx.sleep(1)]) {
       warn.mock.resetCalls();
-      await call((ctx) => {
+      const ended = call((ctx) => {
         void operate(ctx);
         return rest(ctx);
       });
-      assert.match(String(warn.mock.calls[0]?.arguments[0]), message);
+      if (/write|send|append/.test(String(operate))) await assert.rejects(ended, isStuck(message));
+      else await ended.then(() => assert.match(String(warn.mock.calls[0]?.arguments[0]), message));
     }
   }
 });

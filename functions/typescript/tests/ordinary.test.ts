@@ -35,20 +35,51 @@ test("effects of one name that change places in a replay are detected", async ()
 const DAY = 86_400_000;
 const HASH_OF_ANN = 243870122;
 
-test("parse sees the real Date, and a default from the clock is the call's start", async () => {
-  const original = Date;
-  const parse = () => {
-    assert.ok(Date === original && new Date().constructor === Date && Date.now() > DAY);
-    const text = new Date().toISOString();
-    const texts = Object.freeze({ text, day: text.slice(0, 10), name: `order-${Date.now()}` });
-    return { at: new Date(), until: new Date(Date.now() + DAY), seconds: Math.floor(Date.now() / 1000), texts };
-  };
-  const f = fn("f", (_, { at, until, ...rest }) => ({ at: +at, until: +until, ...rest }), { parse });
+test("whatever parse derives from the clock is as of the call's start", async () => {
   const now = 1_700_000_000_123;
-  const texts = { text: "2023-11-14T22:13:20.123Z", day: "2023-11-14", name: `order-${now}` };
-  assert.deepEqual(await replies(f, start("f", {}, { now })), [
-    { end: { done: { at: now, until: now + DAY, seconds: 1_700_000_000, texts } } },
-  ]);
+  class Stamp {
+    readonly #at = new Date();
+    toJSON = () => this.#at.toUTCString();
+  }
+  const utc = new Intl.DateTimeFormat("en", { timeZone: "UTC" });
+  const forms: [() => unknown, unknown][] = [
+    [() => new Date(Date.now() + DAY + 1), "2023-11-15T22:13:20.124Z"],
+    [() => new Stamp(), "Tue, 14 Nov 2023 22:13:20 GMT"],
+    [() => Date.now().toString(36), now.toString(36)],
+    [() => Math.floor(Date.now() / 1000), 1_700_000_000],
+    [() => new Date().getUTCFullYear(), 2023],
+    [() => Date(), new Date(now).toString()],
+    [() => [utc.format(), utc.formatToParts().at(-1)?.value], ["11/14/2023", "2023"]],
+    [() => [Temporal.Now.instant(), Temporal.Now.plainDateISO("UTC")], ["2023-11-14T22:13:20.123Z", "2023-11-14"]],
+    [Date.now, now],
+    [
+      (
+        (read) => () =>
+          `until ${read() + DAY}`
+      )(Date.now),
+      `until ${now + DAY}`,
+    ],
+  ];
+  for (const [stamp, expected] of forms) {
+    const f = fn("f", (_, input) => JSON.stringify(input), { parse: () => Object.freeze({ stamp: stamp() }) });
+    const done = JSON.stringify({ stamp: expected });
+    assert.deepEqual(await replies(f, start("f", {}, { now })), [{ end: { done } }], String(stamp));
+  }
+  assert.ok(Date.now() > now + DAY);
+});
+
+test("parse may recognize the class Date by its identity", async () => {
+  const declared = Date;
+  const parsers = [
+    (due: number) => ({ due: declared === Date ? new Date(due) : due, at: new Date().toISOString() }),
+    (due: number) => (assert.equal(Date, declared), { due: new Date(due), at: new Date().toISOString() }),
+  ];
+  for (const parse of parsers) {
+    const options = { parse: (input: unknown): { due: unknown; at: string } => parse(input as number) };
+    const f = fn("f", (_, { due, at }) => [due instanceof Date, at], options);
+    const sent = await replies(f, start("f", DAY, { now: 1_700_000_000_123 }));
+    assert.deepEqual(sent, [{ end: { done: [true, "2023-11-14T22:13:20.123Z"] } }]);
+  }
 });
 
 test("a time that was in the future when the call began stays valid", async () => {
@@ -65,20 +96,17 @@ test("a time that was in the future when the call began stays valid", async () =
 });
 
 test("a time that follows from the input stays, even if it is the present", async (t) => {
-  const warn = t.mock.method(console, "warn", ignore);
   const now = Date.UTC(2030, 0, 31);
   t.mock.method(Date, "now", () => now);
   const parse = (input: unknown) => {
     const due = Date.parse((input as { ordered: string }).ordered) + 30 * DAY;
     return { day: new Date(due).toISOString().slice(0, 10), seconds: due / 1000, fixed: now + DAY };
   };
-  const [{ warning }, { end }] = await replies(
+  const [{ end }] = await replies(
     fn("f", (_, input) => input, { parse }),
     start("f", { ordered: "2030-01-01" }),
   );
   assert.deepEqual(end.done, { day: "2030-01-31", seconds: now / 1000, fixed: now + DAY });
-  assert.match(warning.message, /from the clock may have changed/);
-  assert.match(String(warn.mock.calls[0]?.arguments[0]), /from the clock may have changed/);
 });
 
 test("a call is stuck if parse refuses its input only in a replay", async () => {
@@ -609,4 +637,91 @@ test("a timer that fires in a suspended run stops the call only if the next answ
   };
   assert.deepEqual(await outcome(2000), { end: { done: "approved" } });
   assert.match((await outcome(Date.now() + 3_600_000)).stuck.message, /or a timer/);
+});
+
+test("a loop over a received list in another order does not act on another item's result", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  const customers = ["ann", "bob", "cy"].map((name, index) => ({ id: index + 7, name, plan: "free" }));
+  type Customer = (typeof customers)[number];
+  let mails = 0;
+  const acts: ((ctx: Context, customer: Customer) => Promise<unknown>)[] = [
+    (ctx, { name }) => ctx.run("mail", () => mails++, { arguments: name }),
+    (ctx, { id }) => ctx.write(table("invoices"), String(id), 1),
+  ];
+  for (const given of [(each: Customer) => each, ({ id }: Customer) => ({ id, month: "May" })]) {
+    for (const act of acts) {
+      let isReplay = false;
+      const f = fn("f", async (ctx, input: { customers: Customer[] }) => {
+        for (const customer of isReplay ? input.customers.toReversed() : input.customers) {
+          await ctx.run("fetch", () => customer.name, { arguments: given(customer) });
+          await act(ctx, customer);
+        }
+      });
+      const begin = start("f", { customers });
+      const { memo } = (await replies(f, begin))[0].effect;
+      assert.deepEqual((await replies(f, begin, answer(0, "ann", { memo }))).at(-1), IDLE);
+      isReplay = true;
+      const sent = await replies(f, begin, answer(0, "ann", { memo, eager: true }));
+      assert.match(sent.at(-1).stuck.message, /'fetch' are in another order/);
+    }
+  }
+  assert.equal(mails, 0);
+});
+
+test("a host from the input may vary", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  let turn = 0;
+  const f = fn("f", async (ctx, { hosts, guests }: { hosts: string[]; guests: string[] }) => {
+    const host = hosts[turn++ % 2];
+    await ctx.run("ping", ignore, { arguments: host });
+    await ctx.run("ship", ignore);
+    const relay = hosts[turn % 2];
+    await ctx.run("find", ignore, { arguments: [guests[0], `${relay}/`] });
+    return ctx.run("mail", () => "sent", { arguments: guests[0] });
+  });
+  const input = { hosts: ["east", "west"], guests: ["ann", "bob"] };
+  assert.equal(await new TestWorker({ functions: [f] }).call(f, input), "sent");
+});
+
+test("a refused change that nobody awaits makes a successful call stuck", async (t) => {
+  t.mock.method(console, "warn", ignore);
+  const large = "x".repeat(1_100_000);
+  const write = (ctx: Context, value = large) => ctx.write(table("t"), "k", value);
+  const helper = async (ctx: Context) => void (await write(ctx));
+  const lost: ((ctx: MessageContext) => unknown)[] = [
+    (ctx) => void write(ctx),
+    (ctx) => void write(ctx, large.repeat(8)),
+    (ctx) => (void write(ctx), ctx.sleep(1)),
+    (ctx) => void write(ctx).then(ignore).finally(ignore),
+    (ctx) => void helper(ctx),
+    (ctx) => void ctx.send(fn("f"), large),
+    (ctx) => void ctx.append("c", []),
+    (ctx) => void ctx.sendMessage("0".repeat(32), "m"),
+  ];
+  for (const run of lost) await assert.rejects(call(run), isStuck(/never awaited its '\w+', which was refused/));
+  const handled: ((ctx: Context) => unknown)[] = [
+    (ctx) => void write(ctx).then(ignore).catch(ignore),
+    (ctx) => void helper(ctx).catch(ignore),
+    (ctx) => ((started) => ctx.sleep(1).then(() => started.catch(ignore)))(helper(ctx)),
+    (ctx) => void write(ctx, "small").then(() => write(ctx)),
+  ];
+  for (const run of handled) assert.equal(await call(run), null, String(run));
+  const fails = call((ctx) => (void write(ctx), Promise.reject(new Failure("its own"))));
+  await assert.rejects(fails, new Failure("its own"));
+});
+
+test("a value that its hidden toJSON would change is refused", async (t) => {
+  t.mock.method(console, "error", ignore);
+  const login = Object.defineProperty({ password: "sesame" }, "toJSON", { value: () => ({ password: "***" }) });
+  await assert.rejects(
+    call(() => login),
+    isStuck(/changed by its method toJSON/),
+  );
+});
+
+test("an error cannot forge a line of the log, or control a terminal", async (t) => {
+  const error = t.mock.method(console, "error", ignore);
+  const f = fn("f", (_, name: string) => Promise.reject(new Error(name)));
+  await replies(f, start("f", "a\nforged\x1b[2J\u202e"));
+  assert.match(String(error.mock.calls[0]?.arguments[0]), /Error: a\\nforged\\u001b\[2J\\u202e\n +at /);
 });
