@@ -89,6 +89,10 @@ class Account(BaseModel):
     user: str
     password: SecretStr
 
+    @field_serializer("password")
+    def hide(self, _: SecretStr) -> str:
+        return "**********"
+
 
 @program(result={"user": "ann", "password": "**********"}, effects={"charge": 1})
 async def masked_secret(ctx: Context) -> Account:

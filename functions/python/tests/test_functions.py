@@ -430,14 +430,54 @@ def test_appended_records_are_the_input_of_a_consumer() -> None:
         worker.call(sizes, [Record("events", "1.2", [], omitted=2**20)])
 
 
-def test_an_error_that_nothing_awaits_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    async def main(ctx: Context) -> None:
-        ctx.write(Table[str]("texts"), "large", "x" * 2**20)
-        await ctx.sleep(1)
+def write_too_much(ctx: Context, size: int = 2**20) -> Awaitable[None]:
+    return ctx.write(Table[str]("texts"), "large", "x" * size)
 
-    with pytest.warns(RuntimeWarning, match="never awaited"):
+
+async def save(ctx: Context) -> None:
+    await write_too_much(ctx)
+
+
+@pytest.mark.parametrize("goes_on", [False, True])
+@pytest.mark.parametrize(
+    "begin",
+    [
+        write_too_much,
+        lambda ctx: write_too_much(ctx, 9 * 2**20),
+        lambda ctx: asyncio.create_task(save(ctx)),
+        lambda ctx: asyncio.gather(write_too_much(ctx), ctx.sync()),
+        lambda ctx: asyncio.gather(save(ctx)),
+        lambda ctx: write_too_much(ctx).cancel(),  # type: ignore[attr-defined]
+        lambda ctx: ctx.send_message("0" * 32, "m"),
+    ],
+)
+def test_a_refused_change_that_nothing_awaits_stops_the_call(begin: Callable[[Context], Any], goes_on: bool) -> None:
+    async def main(ctx: Context) -> None:
+        begin(ctx)
+        if goes_on:
+            await ctx.sleep(1)
+
+    with pytest.raises(Stuck, match=r"never awaited its '(write|post)', which was refused"):
         run(main)
-    assert "never awaited this error: the value of a write has 10485" in caplog.text
+
+
+def test_a_refused_change_may_be_handled_later() -> None:
+    async def main(ctx: Context) -> list[bool]:
+        begun = [write_too_much(ctx), asyncio.create_task(save(ctx))]
+        await ctx.sleep(1)
+        return [isinstance(each, Failed) for each in await asyncio.gather(*begun, return_exceptions=True)]
+
+    assert run(main) == [True, True]
+
+
+def test_an_error_cannot_forge_a_line_of_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    async def main(_: Context) -> None:
+        raise ValueError("a\nforged\x1b[2J\u202e")
+
+    with pytest.raises(Stuck):
+        run(main)
+    assert "ValueError: a\\nforged\\x1b[2J\\u202e" in caplog.text
+    assert not {"\x1b", "\u202e"} & set(caplog.text)
 
 
 def test_the_worker_also_runs_inside_an_async_test() -> None:
@@ -545,7 +585,7 @@ REFUSED: list[tuple[Callable[[Context], Awaitable[Any]], str]] = [
 
 
 @pytest.mark.parametrize(("operate", "reason"), REFUSED)
-def test_a_refused_operation_fails_or_warns(operate: Callable[[Context], Awaitable[Any]], reason: str) -> None:
+def test_a_refused_operation_fails_or_is_reported(operate: Callable[[Context], Awaitable[Any]], reason: str) -> None:
     app = App()
 
     @app.keyed()
@@ -559,7 +599,8 @@ def test_a_refused_operation_fails_or_warns(operate: Callable[[Context], Awaitab
 
     with pytest.raises(Failed, match=reason):
         Worker(app).call(main, True)
-    with pytest.warns(RuntimeWarning, match=f"never awaited.*{reason}"):
+    # A change stops the call, and another operation is a warning.
+    with pytest.raises((Stuck, RuntimeWarning), match=f"never awaited.*{reason}"):
         Worker(app).call(main, False)
 
 

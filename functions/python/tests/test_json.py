@@ -1,5 +1,6 @@
 """Values survive JSON exactly, or are refused."""
 
+import asyncio
 import enum
 import json
 from dataclasses import dataclass, field
@@ -11,7 +12,11 @@ from uuid import UUID
 import pydantic
 import pytest
 
+from flexlog_functions import App, Context
 from flexlog_functions._json import dumps, from_json, to_json, to_json_exactly
+from flexlog_functions._request import Lines
+from flexlog_functions._session import Session
+from wire import answer, start
 
 UserId = NewType("UserId", str)
 
@@ -85,7 +90,7 @@ def cycle() -> list[Any]:
         ({"a": (1,)}, dict[str, Any], "would read back"),
         (NOON, Any, "would read back"),
         (2**53 + 1, float, "would read back"),
-        (Login(password=pydantic.SecretStr("x")), Login, "would read back"),
+        (Login(password=pydantic.SecretStr("x")), Login, "would arrive as asterisks"),
         (True, int, "must be of the type int"),
         (True, Literal[1], r"must be one of \[1\]"),
         ({}, Tree, "lacks the field 'size' of Tree"),
@@ -103,3 +108,26 @@ def test_what_would_change_is_refused(value: Any, hint: Any, message: str) -> No
 def test_unknown_fields_are_ignored_and_inputs_may_be_tuples() -> None:
     assert from_json({"size": "s", "new": 1}, Tree, "it") == Tree(Size.SMALL)
     assert to_json((Tree(Size.SMALL),), "it") == [{"size": "s", "children": []}]
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [("[" * 300 + "]" * 300, "levels"), ('{"a":' * 20_000 + '"]"' + "}" * 20_000, "levels"), ("9" * 900_000, "digits")],
+    ids=["deep", "deeper", "long"],
+)
+def test_a_value_that_python_cannot_hold_fails(text: str, why: str) -> None:
+    app = App()
+
+    @app.function()
+    async def main(ctx: Context, given: Any) -> Any:
+        return [given, await ctx.promise()]
+
+    def last_reply(*messages: Any) -> Any:
+        line = json.dumps(messages).replace('"VALUE"', text) + "\n"
+        response = asyncio.run(Session(app._registry, Lines(), is_streaming=False).exchange(line.encode()))
+        return json.loads(response.splitlines()[-1])
+
+    assert why in last_reply(start("main", "VALUE"))["end"]["fail"]["message"]
+    assert why in last_reply(start("main", [1]), answer(0, "VALUE"))["end"]["fail"]["message"]
+    deepest = json.loads("[" * 256 + "]" * 256)
+    assert last_reply(start("main", deepest), answer(0))["end"]["done"] == [deepest, None]

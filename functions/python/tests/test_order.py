@@ -455,3 +455,52 @@ def test_a_changing_client_may_come_from_an_attribute_or_a_getter(loop: Any, ind
         return await loop(lambda each: ctx.run("log in", log_in, client, each), await ctx.run("list", echo, customers))
 
     assert run(by_attribute) == run(by_getter) == customers
+
+
+async def over_items(step: Step, customers: list[Any]) -> Any:
+    return [await step(value) for _, value in dict(zip(map(str, customers), customers, strict=True)).items()]
+
+
+async def each_in_a_task(step: Step, customers: list[Any]) -> Any:
+    for each in reversed(customers):
+        await asyncio.ensure_future(step(each))
+
+
+@pytest.mark.parametrize("acts_by_effect", [True, False])
+@pytest.mark.parametrize("customers", [["ann", "bob", "cy"], [1, 2], [Account("ann"), Account("bob")]])
+@pytest.mark.parametrize("loop", [in_turn, over_items, each_in_a_task])
+def test_a_loop_in_another_order_does_not_act_on_a_wrong_result(
+    loop: Any, customers: list[Any], acts_by_effect: bool
+) -> None:
+    app = App()
+    runs = itertools.count()
+    mails: list[Any] = []
+
+    @app.function()
+    async def main(ctx: Context) -> None:
+        async def bill(customer: Any) -> None:
+            invoice = await ctx.run("fetch", first, "invoice", customer, secrets.token_hex())
+            if acts_by_effect:
+                await ctx.run("mail", mails.append, invoice)
+            else:
+                await ctx.append("invoices", invoice)
+
+        await loop(bill, customers if next(runs) < 2 else customers[::-1])
+
+    worker = Worker(app)
+    with pytest.raises(Nondeterminism, match="operation 0 would get"):
+        worker.call(main, None)
+    assert mails == worker.records("invoices") == []
+
+
+def test_a_loop_may_look_for_any_host_that_answers() -> None:
+    hosts = ["east", "west", "north"]
+
+    async def main(ctx: Context) -> str:
+        hosts.append(hosts.pop(0))
+        for host in list(hosts):
+            if found := await ctx.run("get", first, "found", host):
+                break
+        return await ctx.run("mail", first, found)
+
+    assert run(main) == "found"

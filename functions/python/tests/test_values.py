@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import datetime as dt
+import email.utils
 import enum
 import functools
 import itertools
@@ -43,6 +44,14 @@ class Withdrawn(Approved): ...
 
 class Login(BaseModel):
     password: SecretStr
+
+
+class Revealed(BaseModel):
+    password: Annotated[SecretStr, pydantic.PlainSerializer(SecretStr.get_secret_value, when_used="json")]
+
+
+class Loose(BaseModel):
+    value: Any = Field(serialization_alias="Value")
 
 
 class Counts(BaseModel):
@@ -179,7 +188,7 @@ def test_an_input_that_would_arrive_as_another_member_is_not_sent(value: Any, hi
         (Withdrawn(order="17"), Approved, {"order": "17"}, 0),
         (Withdrawn(order="17"), Approved | Rounded, {"order": "17"}, 0),
         (Withdrawn(order="17"), BaseModel, {"order": "17"}, 0),
-        (Login(password=SecretStr("sesame")), Login, {"password": "**********"}, 0),
+        (Revealed(password=SecretStr("sesame")), Revealed, {"password": "sesame"}, 0),
         (Doubled(cents=1), Doubled, {"cents": 2}, 0),
         (COUNTED, Tally, {"items": [1]}, 0),
         ({"a": {"order": "17"}}, dict[str, Approved] | None, {"a": {"order": "17"}}, 0),
@@ -200,30 +209,116 @@ def test_a_result_is_what_its_class_writes(value: Any, hint: Any, json: Any, war
 
 
 def test_an_input_is_what_its_class_writes_and_reads() -> None:
-    assert receive(ROUNDED, Rounded, strict=True)[0] == Rounded(total=3.33)
+    assert receive(Rounded(total=10 / 3, margin=2), Rounded, strict=True)[0] == Rounded(total=3.33)
+    assert receive({"cents": 1}, Doubled, strict=True)[0].cents == 2
     assert receive(Withdrawn(order="17"), Approved, strict=True)[0] == Approved(order="17")
     assert receive(COUNTED, Tally, strict=True)[0].items == [1]
     assert receive(Size.SMALL, str | Size)[0] == "s"
 
 
-@pytest.mark.parametrize("is_result", [False, True])
-def test_a_secret_that_reaches_a_function_masked_is_a_warning(is_result: bool) -> None:
+def send_message(value: Any, _hint: Any) -> None:
+    async def main(ctx: Context) -> None:
+        await ctx.send_message(ctx.id, "m", value)
+
+    run(main)
+
+
+@pytest.mark.parametrize("transfer", [receive, receive_result, send_message])
+@pytest.mark.parametrize(
+    ("value", "why"),
+    [
+        (SecretStr("sesame"), "asterisks"),
+        (Login(password=SecretStr("sesame")), "asterisks"),
+        (Box(pydantic.SecretBytes(b"sesame")), "asterisks"),
+        (Loose(value={"a": {pydantic.Secret[int](5)}}), "asterisks"),
+        (Loose(value=[float("nan")]), "which JSON lacks"),
+    ],
+)
+def test_a_value_that_pydantic_would_replace_is_not_sent(transfer: Any, value: Any, why: str) -> None:
+    with pytest.raises(Stuck, match=why):
+        transfer(value, Any)
+
+
+def receive_from_callee(value: Any, hint: Any) -> None:
     app = App()
-    login = Login(password=SecretStr("sesame"))
 
-    @app.function()
-    async def callee(ctx: Context, given: Login | None) -> Login | str:
-        return given.password.get_secret_value() if given else login
+    async def callee(ctx: Context) -> Any:
+        return value
 
-    @app.function()
-    async def main(ctx: Context) -> str:
-        result = await ctx.call(callee, None if is_result else login)
-        return result if isinstance(result, str) else result.password.get_secret_value()
+    callee.__annotations__["return"] = hint
+    function = app.function()(callee)
 
-    worker = Worker(app)
-    assert worker.call(main, None) == "**********"
-    [warning] = worker.warnings
-    assert "arrives as asterisks" in warning
+    async def main(ctx: Context) -> None:
+        await ctx.call(function, None)
+
+    caller = app.function()(main)
+    Worker(app).call(caller, None)
+
+
+class Lowered(BaseModel):
+    currency: Annotated[str, pydantic.AfterValidator(lambda text: text.lower())] = "EUR"
+
+
+@pytest.mark.parametrize("transfer", [receive, receive_from_callee])
+@pytest.mark.parametrize("value", [Doubled(cents=1), ROUNDED])
+def test_a_model_that_its_own_class_would_read_changed_is_refused(transfer: Any, value: Any) -> None:
+    transfer(Lowered(), Lowered)
+    with pytest.raises(Stuck, match="would arrive changed"):
+        transfer([value], list[type(value)])  # type: ignore[misc]
+
+
+def stamp() -> str:
+    return email.utils.formatdate()
+
+
+def captured(read: Callable[[], float]) -> Callable[[], str]:
+    return lambda: time.strftime("%Y", time.gmtime(read()))
+
+
+class Stamped(BaseModel):
+    due: pydantic.FutureDatetime
+    before: str = ""
+    after: str = ""
+    day: Annotated[Any, pydantic.BeforeValidator(lambda value: value or dt.date.today().year)] = None
+    closure: str = Field(default_factory=captured(time.time))
+    formatted: str = Field(default_factory=lambda: time.strftime("%Y"))
+    derived: str = Field(default_factory=lambda data: f"{data['before']} {dt.datetime.now().year}")
+    late: int = 0
+    _received: dt.datetime = pydantic.PrivateAttr(default_factory=dt.datetime.now)
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def add_stamp(cls, fields: Any) -> Any:
+        return {"before": stamp(), **fields}
+
+    @pydantic.model_validator(mode="after")
+    def check_due(self) -> "Stamped":
+        assert isinstance(self.due, dt.datetime)
+        assert self.due > dt.datetime.now(dt.timezone.utc)
+        self.after = dt.datetime.now().isoformat()
+        return self
+
+    def model_post_init(self, _context: Any) -> None:
+        self.late = time.gmtime().tm_year
+
+
+@dataclass
+class Job:
+    stamped: Stamped
+    year: int = 0
+
+    def __post_init__(self) -> None:
+        self.year = dt.datetime.now().year
+
+
+def test_validators_and_constructors_see_the_calls_time() -> None:
+    run = Run(start("f", seed="secret")["start"], pytest.fail, None)
+    job = run.read({"stamped": {"due": "2024-01-01T00:00:00Z", "day": None}}, Job, "it")
+    fields = job.stamped.model_dump(exclude={"due"})
+    assert all("2023" in str(each) for each in [job.year, job.stamped._received, *fields.values()]), job
+    assert Job(job.stamped).year > 2023
+    with pytest.raises(TypeError, match="future"):
+        run.read({"due": "2020-01-01T00:00:00Z"}, Stamped, "it")
 
 
 class Shade(enum.Enum):

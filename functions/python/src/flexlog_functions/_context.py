@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from ._effects import Effect, idempotency_key, result_hint
 from ._errors import Misuse
-from ._json import check_text, from_json, to_json, to_json_exactly, to_json_for, warn_of_secret
+from ._json import check_text, from_json, to_json, to_json_exactly, to_json_for
 from ._names import Function, In, Out, Table, check_callable, signal_target
 from ._results import restore
 from ._run import Operation, Promise, Run
@@ -139,7 +139,7 @@ class Context:
 
         def decode(value: Any) -> Any:
             result = self._run.read(value, function._hints[1], subject)
-            warn_of_secret(result, value, subject, self._run.warn)
+            function._check_result(result, value)
             return result
 
         return self._run.submit("call", fields, decode)

@@ -1,29 +1,28 @@
 """Reads JSON so that every replay gets the same value, although classes generate defaults.
 
 Recording the generated values would take an operation, which the journals of calls in progress lack. So a
-`default_factory` runs with the call's clock and random numbers. A value that still differs between two readings causes
-a warning.
+`default_factory` runs with the call's clock and random numbers, and a validator with its clock. A value that still
+differs between two readings causes a warning.
 """
 
 import contextlib
-import datetime
-import functools
 import os
 import random
-import time
 import types
 import uuid
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from ._clock import depends_on_clock, stopped_at
 from ._json import from_json
 from ._pydantic import Factory, run_factory
 from ._shapes import factories_of, find_change, has_factories, is_model, json_keys, parts_of, parts_with_json
+from ._sources import CallTime, call_time, clock, reads_clock, with_source
 from ._warnings import Warn
 
-# A factory may reach the clock through this many functions, modules and classes.
-_MAX_DEPTH = 5
+# Calls in progress depend on how far a factory is searched for random numbers.
+_MAX_RANDOM_DEPTH = 5
 
 Digest = Callable[[str], bytes]
 
@@ -88,6 +87,15 @@ class Defaults:
         return value
 
     def _read(self, encoded: Any, hint: Any, subject: str) -> Any:
+        if depends_on_clock(hint):
+            drawn = self._uuids, self._random.draws
+            # A time that must be in the past may be later than the call's.
+            with contextlib.suppress(Exception), stopped_at(self._now, hint):
+                return self._read_with_defaults(encoded, hint, subject)
+            self._uuids, self._random.draws = drawn
+        return self._read_with_defaults(encoded, hint, subject)
+
+    def _read_with_defaults(self, encoded: Any, hint: Any, subject: str) -> Any:
         """Calls in progress depend on the order of the UUIDs: that of `_defaulted_fields`, not that of validation."""
         if not has_factories(hint):
             return from_json(encoded, hint, subject)
@@ -149,14 +157,18 @@ class Defaults:
         self._is_numbering = is_numbering
         repeatable = self._repeatable(factory)
         if repeatable is not factory:
-            # The stand-in for a module or a class cannot do all that the original does.
-            with contextlib.suppress(AttributeError, TypeError):
-                return repeatable()
+            with contextlib.ExitStack() as restore:
+                restore.callback(call_time.reset, call_time.set(CallTime(self._now)))
+                # The stand-in for a module or a class cannot do all that the original does.
+                with contextlib.suppress(AttributeError, TypeError):
+                    return repeatable()
         return factory()
 
     def _repeatable(self, factory: Factory) -> Factory:
         if id(factory) not in self._copies:
-            copy = self._replace(factory, (), _MAX_DEPTH)
+            copy = with_source(factory, self._replacement, depth=_MAX_RANDOM_DEPTH)
+            if copy is factory and reads_clock(factory):
+                copy = with_source(factory, clock)
             self._copies[id(factory)] = factory, copy
             if copy is not factory:
                 # The copy has its own global variables, but a counter among them must advance for the next call.
@@ -169,54 +181,16 @@ class Defaults:
         self._uuids += 1
         return uuid.UUID(bytes=self._digest(str(self._uuids))[:16], version=4)
 
-    @functools.cached_property
-    def _replacements(self) -> dict[Any, Callable[..., Any]]:
-        def now(tz: datetime.tzinfo | None = None) -> datetime.datetime:
-            return datetime.datetime.fromtimestamp(self._now / 1000, tz)
-
-        return {
-            uuid.uuid4: self._uuid4,
-            os.urandom: self._random.randbytes,
-            time.time: lambda: self._now / 1000,
-            time.time_ns: lambda: self._now * 10**6,
-            datetime.datetime.now: now,
-            datetime.datetime.today: now,
-            datetime.datetime.utcnow: lambda: now(datetime.timezone.utc).replace(tzinfo=None),
-            datetime.date.today: lambda: now().date(),
-        }
-
-    def _replace(self, target: Any, names: tuple[str, ...], depth: int) -> Any:
-        """A copy that uses the call's sources, or `target` if it uses none. `names` are the attributes in use."""
-        if isinstance(target, types.FunctionType | types.BuiltinFunctionType) and target in self._replacements:
-            return self._replacements[target]
+    def _replacement(self, target: Any) -> Any:
+        if target is uuid.uuid4:
+            return self._uuid4
+        if target is os.urandom:
+            return self._random.randbytes
         if type(target) is random.SystemRandom:
             return self._random
         if isinstance(target, types.MethodType | types.BuiltinMethodType) and _is_system_random(target.__self__):
             return getattr(self._random, target.__name__)
-        if depth == 0:
-            return target
-        if isinstance(target, functools.partial):
-            inner = self._replace(target.func, (), depth - 1)
-            return target if inner is target.func else functools.partial(inner, *target.args, **target.keywords)
-        if isinstance(target, types.FunctionType):
-            code = target.__code__
-            if replaced := self._replace_among(target.__globals__, code.co_names, depth):
-                scope = target.__globals__ | replaced
-                function = types.FunctionType(code, scope, None, target.__defaults__, target.__closure__)
-                function.__kwdefaults__ = target.__kwdefaults__
-                return function
-        elif isinstance(target, types.ModuleType) or target is datetime.datetime or target is datetime.date:
-            members = {name: getattr(target, name) for name in names if hasattr(target, name)}
-            if replaced := self._replace_among(members, names, depth):
-                # A class stays callable.
-                stand_in = functools.partial(target) if callable(target) else types.SimpleNamespace()
-                vars(stand_in).update(members | replaced)
-                return stand_in
-        return target
-
-    def _replace_among(self, scope: dict[str, Any], names: tuple[str, ...], depth: int) -> dict[str, Any]:
-        copies = {name: self._replace(scope[name], names, depth - 1) for name in names if name in scope}
-        return {name: each for name, each in copies.items() if each is not scope[name]}
+        return clock(target)
 
 
 def _is_system_random(source: object) -> bool:

@@ -8,6 +8,7 @@ import json
 import math
 import reprlib
 import typing
+from collections import deque
 from collections.abc import Callable, Sequence
 from datetime import date, datetime
 from decimal import Decimal
@@ -17,6 +18,7 @@ from uuid import UUID
 from . import _shapes as shapes
 from ._pydantic import adapter, run_factory, validate
 from ._shapes import UNIONS, cached_by_identity, fields_of, is_model, parts_of, with_json
+from ._unreadable import TOO_DEEP, Unreadable, is_too_deep
 from ._warnings import Warn, log_once
 
 Decoder = Callable[[Any], Any]
@@ -33,8 +35,6 @@ _FROM_TEXT: dict[type, Decoder] = {
     UUID: UUID,
 }
 _QUALIFIERS = ("Required", "NotRequired", "ReadOnly", "Final")
-# What Pydantic writes in place of a secret.
-_MASK = "**********"
 
 
 class Mismatch(TypeError):
@@ -71,6 +71,10 @@ def from_json(value: Any, hint: Any, subject: str) -> Any:
 
 
 def check_from_outside(value: Any, subject: str) -> None:
+    if isinstance(value, Unreadable):
+        raise Mismatch(value.why, subject)
+    if is_too_deep(value):
+        raise Mismatch(TOO_DEEP, subject)
     try:
         dumps(value).encode()
     except ValueError:
@@ -81,8 +85,6 @@ def check_from_outside(value: Any, subject: str) -> None:
 def to_json_for(value: object, hint: Any, subject: str, warn: Warn = log_once, is_result: bool = False) -> Any:
     """`to_json` for a value that its receiver reads by `hint`, and must not mistake for another member of a union."""
     encoded = to_json(value, subject)
-    if not is_result:
-        warn_of_secret(value, encoded, subject, warn)
     try:
         decoded = from_json(encoded, hint, subject) if shapes.alternatives(hint) else value
     except Exception:
@@ -96,11 +98,6 @@ def to_json_for(value: object, hint: Any, subject: str, warn: Warn = log_once, i
             raise Mismatch(f"is {before!r:.100}, but would read back as {after!r:.100}: {advice}", subject, path[::-1])
         warn(f"a union reads a value of {type(before).__name__} as {type(after).__name__}: {advice}")
     return encoded
-
-
-def warn_of_secret(value: object, encoded: Any, subject: str, warn: Warn) -> None:
-    if type(value) not in _SCALARS and _MASK in dumps(encoded) and shapes.has_secret(value):
-        warn(f"{subject} has a secret, which arrives as asterisks: pass its name, and load it in an effect")
 
 
 def to_json_exactly(value: object, hint: Any, subject: str, advice: str, warn: Warn = log_once) -> Any:
@@ -166,7 +163,9 @@ def _encode_object(value: Any) -> Any:
         if hasattr(value, "model_dump"):
             return _encode_model(value)
         if hasattr(type(value), "__get_pydantic_core_schema__"):
-            return _encode(adapter(type(value)).dump_python(value, mode="json"))
+            encoded = _encode(adapter(type(value)).dump_python(value, mode="json"))
+            _check_written(value, encoded)
+            return encoded
     advice = "use a dict, a list, a dataclass or a Pydantic model"
     if isinstance(value, set | frozenset):
         advice = "use sorted(), since the order of a set differs between replays"
@@ -179,7 +178,13 @@ def _encode_object(value: Any) -> Any:
 
 def _encode_model(model: Any) -> Any:
     encoded = _encode(model.model_dump(mode="json", by_alias=True, round_trip=True))
-    if _has_sets(type(model)):
+    try:
+        written = model.model_dump(by_alias=True, round_trip=True, warnings=False)
+    except Exception:
+        # Such as for a set of models, which are not hashable as dicts.
+        written = model
+    _check_written(written, encoded)
+    if has_sets(type(model)):
         for part, items in with_json(model, encoded):
             # Only numbers have the same hash, and thus the same order, in every process.
             is_unordered = isinstance(part, set | frozenset) and not all(isinstance(each, int | float) for each in part)
@@ -188,8 +193,23 @@ def _encode_model(model: Any) -> Any:
     return encoded
 
 
+def _check_written(value: Any, encoded: Any) -> None:
+    """Refuses what Pydantic replaces by itself. What a class's own serializers write is their choice."""
+    if encoded is None and isinstance(value, float):
+        _encode(value)
+    elif type(encoded) is str and hasattr(value, "get_secret_value"):
+        masks = ("**********", str(value))
+        if encoded and encoded in masks and encoded != value.get_secret_value():
+            advice = "pass its name and load it in an effect, or give the field a serializer for what is to be sent"
+            raise Mismatch(f"is a secret, and would arrive as asterisks: {advice}")
+    elif isinstance(encoded, dict | list):
+        members = list(value) if isinstance(value, set | frozenset | deque) else value
+        for name, part, member in shapes.parts_with_json(members, encoded):
+            _at(name, functools.partial(_check_written, part), member)
+
+
 @cached_by_identity
-def _has_sets(kind: Any) -> bool:
+def has_sets(kind: Any) -> bool:
     return any(hint is set or hint is frozenset for hint in shapes.hints_in(kind))
 
 

@@ -92,6 +92,8 @@ class Loop(asyncio.AbstractEventLoop):
         self.fault: BaseException | None = None
         """The first bug that must make the call stuck even if the function catches it."""
         self.cancellation = Cancellation()
+        self.watched_errors: dict[int, list[asyncio.Future[Any]]] = {}
+        """By an error's id: the futures of `gather` and `shield` to which it was passed on."""
         self.gather_hashes = itertools.count()
         self._hash = seed
         self.owner = owner
@@ -174,9 +176,19 @@ class Loop(asyncio.AbstractEventLoop):
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
         if self.cancellation.errors and args and isinstance(args[0], asyncio.Future):
             self.cancellation.on_callback(callback, args[0])
+        if self.watched_errors and args and isinstance(args[0], asyncio.Future):
+            self._follow_error(callback, args[0])
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
         return handle
+
+    def _follow_error(self, callback: Any, future: asyncio.Future[Any]) -> None:
+        """Both retrieve an error at once, and keep their own future in the callback's variable `outer`."""
+        outer_futures = self.watched_errors.get(id(future._exception))
+        if outer_futures is not None and getattr(callback, "__module__", None) == "asyncio.tasks":
+            outer = inspect.getclosurevars(callback).nonlocals.get("outer") if inspect.isfunction(callback) else None
+            if isinstance(outer, asyncio.Future):
+                outer_futures.append(outer)
 
     def time(self) -> float:
         return self.owner.now / 1000

@@ -5,6 +5,7 @@ import typing
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
+from ._arrival import check_input, check_result
 from ._errors import Misuse
 from ._json import check_text, from_json, to_json_for
 from ._warnings import Warn, log_once
@@ -19,6 +20,7 @@ class _Named:
         if not check_text(name, "a name"):
             raise ValueError("a name is empty: give it at least one character")
         self.name = name
+        self._is_defined_here = False
         self._find_hints: Callable[[], tuple[Any, ...]] = self._subscripts
 
     def _subscripts(self) -> tuple[Any, ...]:
@@ -53,10 +55,20 @@ class Function(_Named, Generic[In, Out]):
     _key: str | None = None
 
     def _encode_input(self, input: object, warn: Warn = log_once) -> Any:
-        return to_json_for(input, self._hint_if_known(0), f"the input for {self.name!r}", warn)
+        hint, subject = self._hint_if_known(0), f"the input for {self.name!r}"
+        encoded = to_json_for(input, hint, subject, warn)
+        if self._is_defined_here:
+            check_input(input, encoded, hint, subject)
+        return encoded
 
     def _decode_result(self, encoded: Any) -> Out:
-        return typing.cast(Out, from_json(encoded, self._hints[1], f"the result of {self.name!r}"))
+        result = from_json(encoded, self._hints[1], f"the result of {self.name!r}")
+        self._check_result(result, encoded)
+        return typing.cast(Out, result)
+
+    def _check_result(self, result: Any, encoded: Any) -> None:
+        if self._is_defined_here:
+            check_result(result, encoded, self._hints[1], f"the result of {self.name!r}")
 
 
 class Keyed(_Named, Generic[In, Out]):
@@ -70,6 +82,7 @@ class Keyed(_Named, Generic[In, Out]):
         function: Function[In, Out] = Function(self.name)
         function._key = check_text(key, f"the key for {self.name!r}")
         function._hints = self._hints
+        function._is_defined_here = self._is_defined_here
         return function
 
 

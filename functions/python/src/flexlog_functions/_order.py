@@ -3,21 +3,28 @@
 The worker returns each effect's first memo with its attempts and its answer. A memo that differs proves nothing: a
 token or a time may be fresh in each run, a key may rotate, or the code was corrected. So it causes a warning. The call
 is stuck only if the first arguments turn up at another effect.
+
+In a loop that awaits each effect, that comes too late. There the proof is the loop's collection: the effect now has
+the arguments of the present item, and first had those of another. The loop may then start nothing else.
 """
 
+import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import Any, NoReturn
 
-from ._fingerprint import COMMON, STATE, hash_of
+from ._fingerprint import COMMON, STATE, Memos, hash_of
+from ._loops import ForLoop, iterators_of
 from ._warnings import Warn
 
 REORDERED = "in another order"
 _MAX_RECEIVED = 8
+_MAX_LOOPS = 16
 
 # An effect's name, a column of its row, and the hash there. A row has the whole memo, and then each of its hashes.
 Cell = tuple[str, int, str]
+Tasks = Sequence[asyncio.Task[Any]]
 
 
 class Order:
@@ -36,6 +43,10 @@ class Order:
         self._lost: dict[Cell, int] = {}
         """A position that had the hash only in its first run."""
         self._balances: Counter[str] = Counter()
+        self._loops: dict[int, ForLoop] = {}
+        """Those that were examined last, by the ids of their iterators."""
+        self._reordered: dict[tuple[int, str], tuple[int, Tasks, ForLoop]] = {}
+        """By iterator and name: the first effect that has got another item's result, and where the loop is."""
 
     def receive(self, encoded: Any) -> None:
         """Notes the input and the first results, from which a function usually takes what it loops over."""
@@ -51,7 +62,8 @@ class Order:
             if (name, column, hashed) in self._lost:
                 self._check_move((name, column, hashed), position)
 
-    def compare(self, position: int, first_memo: str) -> None:
+    def compare(self, position: int, first_memo: str, tasks: Tasks = ()) -> None:
+        """`tasks` may have the loop in which the function is about to get the effect's result."""
         if position not in self._effects:
             return
         name, memo = self._effects[position]
@@ -64,6 +76,8 @@ class Order:
         if len(self._first_rows) == 1:
             for earlier, effect in self._effects.items():
                 self.add(earlier, *effect)
+
+        self._examine_loops(position, tasks)
 
         # At zero, the effects that differ have exactly each other's arguments.
         self._balances[name] += hash(first_memo) - hash(memo)
@@ -81,6 +95,29 @@ class Order:
                 f"its effect {name!r} has other arguments than in its journal, and gets the recorded result: sort "
                 "what the function loops over, and make tokens, times and random choices inside the effect"
             )
+
+    def _examine_loops(self, position: int, tasks: Tasks) -> None:
+        name, memo = self._effects[position]
+        first_row, row = self._first_rows[position][1:], _row(memo)[1:]
+        for iterator in iterators_of(tasks):
+            if id(iterator) not in self._loops:
+                if len(self._loops) >= _MAX_LOOPS:
+                    del self._loops[next(iter(self._loops))]
+                self._loops[id(iterator)] = ForLoop(iterator, _hashes_of)
+            # The most recent one is last, so that inner loops do not displace an outer one.
+            loop = self._loops[id(iterator)] = self._loops.pop(id(iterator))
+            if moved := loop.has_exchanged(_plain(first_row), _plain(row)):
+                self._listed |= moved
+                self._reordered.setdefault((id(iterator), name), (position, tasks, loop))
+
+    def check_actions(self, names: set[str | None]) -> None:
+        """Stops a loop that acts on a wrong result. The names are those of a turn's effects, and None for a change."""
+        for key, (position, tasks, loop) in list(self._reordered.items()):
+            if not any(iterator is loop.iterator for iterator in iterators_of(tasks)):
+                # It may have looked for the first host that answers.
+                del self._reordered[key]
+            elif names - {key[1]}:
+                self._stop(_reordered(key[1], position))
 
     def _check_move(self, cell: Cell, later: int) -> None:
         name, _, moved = cell
@@ -115,6 +152,17 @@ class Order:
                 # In a URL, a number is a text.
                 self._listed.update([hash_of(value), hash_of(str(value))])
         return hashed in self._listed
+
+
+def _hashes_of(item: Any) -> set[str]:
+    # In a URL, a number is a text.
+    values = (item, str(item)) if type(item) is int else (item,)
+    return _plain(_row(Memos(None).memo_of(None, values))[2:])
+
+
+def _plain(hashes: list[str]) -> set[str]:
+    """A number has another mark within an object. The short ones count opaque objects."""
+    return {plain for each in hashes if len(plain := each.lstrip(COMMON + STATE)) > 3}
 
 
 def _row(memo: str) -> list[str]:

@@ -89,6 +89,7 @@ class Registry:
             return hints.get(parameters[1], Any) if parameters[1:] else Any, hints.get("return", Any)
 
         handle._find_hints = find_hints
+        handle._is_defined_here = True
         self.definitions[name] = Definition(handle, code, len(parameters) == 2, tuple(limits))
 
     def find(self, start: dict[str, Any]) -> Definition:

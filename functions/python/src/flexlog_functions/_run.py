@@ -1,6 +1,7 @@
 """One run of a function from its beginning: its operations, their answers and its turns. It does no I/O."""
 
 import asyncio
+import contextlib
 import functools
 import hashlib
 from collections.abc import Callable, Coroutine, Generator
@@ -18,6 +19,8 @@ from ._warnings import describe, log, log_once
 T = TypeVar("T")
 
 WAITS = frozenset(["sleep", "promise", "signal", "receive", "effect", "call"])
+# The operations whose failure means that something was not stored or sent.
+_CHANGES = frozenset(["write", "delete", "send", "append", "notify", "post"])
 # The worker's limit. Without it here, a loop that never awaits its operations would fill the memory.
 MAX_TURN_LENGTH = 64 * 2**20
 _MAX_LINE_BYTES = 8 * 2**20 - 256
@@ -52,6 +55,7 @@ class Operation(Work[T]):
         self._decode = decode
         self._position = run.operations
         self._signal: str | None = None
+        self._task = asyncio.current_task(run.loop) if kind == "effect" else None
 
     def __await__(self) -> Generator[Any, None, T]:
         # The inherited method would bypass `result`.
@@ -105,13 +109,18 @@ class Run:
         self._emit = emit
         self._waiting: dict[int, Operation[Any]] = {}
         self._failed: list[Operation[Any]] = []
+        self._refused: list[tuple[Operation[Any], Exception]] = []
+        """The changes that have failed."""
+        self._has_succeeded = False
+        self._actions_in_turn: set[str | None] = set()
+        """The names of the turn's effects, and None if it has other changes or calls."""
         self._cancellable_in_turn: set[int] = set()
         self._draws = 0
         self._turn_length = 0
 
     @property
     def has_returned(self) -> bool:
-        """The function has its outcome. The call ends once the open effects are answered."""
+        """The function has its outcome. The call ends once the open effects and changes are answered."""
         return self._end_line is not None
 
     def read(self, encoded: Any, hint: Any, subject: str) -> Any:
@@ -127,6 +136,8 @@ class Run:
             return self.read(encoded, hint, subject)
         except Mismatch as mismatch:
             raise Failed(str(mismatch)) from None
+        except RecursionError:
+            raise Failed(f"{subject} is nested too deeply for its type: flatten it") from None
 
     @functools.cached_property
     def _defaults(self) -> Defaults:
@@ -179,8 +190,13 @@ class Run:
         if self._turn_length > MAX_TURN_LENGTH:
             self.loop.stop_call("the function makes more than 64 MiB of operations at once: await some of them first")
         if kind != "effect" and (excess := find_excess(line, f"the operation {kind!r}")):
-            self._fail(operation, Failed(excess))
+            error = Failed(excess)
+            if kind in _CHANGES or kind == "call":
+                self._on_refusal(operation, error)
+            self._fail(operation, error)
             return operation
+        if kind in _CHANGES or kind in ("effect", "call"):
+            self._actions_in_turn.add(fields["name"] if kind == "effect" else None)
         if kind == "signal":
             operation._signal = fields["name"]
             if operation._signal in self._received_signals:
@@ -213,6 +229,11 @@ class Run:
             self.dropped.add(position)
             self._emit(dumps({"drop": {"op": position}}))
 
+    def tasks_around(self, position: int) -> list[asyncio.Task[Any]]:
+        """The task that has made an effect, and the function's own."""
+        operation = self._waiting.get(position)
+        return [operation._task, self._main] if operation is not None and operation._task else []
+
     def start(self, main: Coroutine[Any, Any, Any], is_eager: bool) -> None:
         """`main` returns the call's result as JSON."""
         self._main = self.loop.create_task(main)
@@ -221,13 +242,16 @@ class Run:
     def answer(self, answer: dict[str, Any]) -> None:
         self.now = answer["now"]
         effect = self.effects.pop(answer["op"], None)
+        operation = self._waiting.pop(answer["op"], None)
+        is_refused = "fail" in answer and operation is not None and operation._kind in _CHANGES
+        if operation is not None and is_refused and (self.has_returned or operation.cancelled()):
+            self._on_refusal(operation, error_from_json(answer["fail"]))
         if self.has_returned:
             if effect and "fail" in answer:
                 self._log_lost(error_from_json(answer["fail"]))
             self.eager_effects = None
             self._end_after_effects()
             return
-        operation = self._waiting.pop(answer["op"], None)
         if operation is not None and not operation.done():
             self._settle(operation, answer)
         self._take_turn(answer.get("eager", False))
@@ -238,6 +262,8 @@ class Run:
             error = error_from_json(answer["fail"])
             if answer.get("cancellation"):
                 self.loop.cancellation.add(error)
+            if operation._kind in _CHANGES:
+                self._on_refusal(operation, error)
         else:
             value = answer["done"]
             self.order.receive(value)
@@ -255,11 +281,30 @@ class Run:
         operation.set_exception(error)
         self._failed.append(operation)
 
+    def _on_refusal(self, operation: Operation[Any], error: Exception) -> None:
+        self._refused.append((operation, error))
+        self.loop.watched_errors[id(error)] = []
+
+    def _find_lost_change(self, unnoticed: list[BaseException]) -> Misuse | None:
+        for operation, error in self._refused:
+            is_received = operation.done() and operation._exception is error and not operation._log_traceback
+            is_in_gather = any(each._log_traceback for each in self.loop.watched_errors[id(error)])
+            if not is_received or is_in_gather or any(error is each for each in unnoticed):
+                return Misuse(
+                    f"the function never awaited its {operation._kind!r}, which was refused: {error}. "
+                    "Correct the operation, or await it and handle `Failed`"
+                )
+        return None
+
     def _take_turn(self, is_eager: bool) -> None:
         self.eager_effects = [] if is_eager else None
         self._turn_length = 0
         self._cancellable_in_turn.clear()
+        self._actions_in_turn.clear()
         self.loop.run_until_idle()
+        # That sets the loop's fault.
+        with contextlib.suppress(Misuse):
+            self.order.check_actions(self._actions_in_turn)
         if self.loop.fault:
             self._report_bug(self.loop.fault)
         elif self._main.done():
@@ -283,6 +328,11 @@ class Run:
                 return
         if errors and isinstance(errors[0], Error):
             outcome = {"fail": error_to_json(errors[0])}
+        self._has_succeeded = not errors
+        if self._has_succeeded and (lost_change := self._find_lost_change(unnoticed)):
+            self._report_bug(lost_change)
+            return
+        self._refused.clear()
         unnoticed += [lost for each in self._failed if each._log_traceback and (lost := each.exception())]
         for ignored in unnoticed:
             self._log_lost(ignored)
@@ -295,7 +345,9 @@ class Run:
 
     def _end_after_effects(self) -> None:
         assert self._end_line
-        if self.effects:
+        if self._has_succeeded and (lost_change := self._find_lost_change([])):
+            self._report_bug(lost_change)
+        elif self.effects or (self._has_succeeded and any(each._kind in _CHANGES for each in self._waiting.values())):
             self._emit('{"idle":{"returned":true}}')
         else:
             self._emit(self._end_line)

@@ -1,7 +1,6 @@
 """One request of the handler protocol, independent of the server that carries it."""
 
 import asyncio
-import json
 import time
 from typing import Any, NamedTuple
 
@@ -11,6 +10,7 @@ from ._json import dumps
 from ._registry import Registry
 from ._request import BadLine, Lines
 from ._run import Run, find_excess
+from ._unreadable import parse_line
 from ._warnings import log
 
 REVISION = 2
@@ -149,7 +149,7 @@ class Session:
             if not line:
                 self._emit("")
                 continue
-            for message in json.loads(line):
+            for message in parse_line(line):
                 [(kind, fields)] = message.items()
                 self._handle(kind, fields)
                 if self._is_closed:
@@ -161,7 +161,7 @@ class Session:
             self._has_input_ended = True
             return
         if run and "memo" in fields:
-            run.order.compare(fields["op"], fields["memo"])
+            run.order.compare(fields["op"], fields["memo"], run.tasks_around(fields["op"]) if kind != "attempt" else [])
         if kind == "describe":
             self._emit(dumps({"manifest": self._registry.manifest(self._is_streaming)}))
         elif kind == "start" and fields.get("revision", 0) < REVISION:

@@ -242,7 +242,3 @@ def _are_equal(before: Any, after: Any) -> bool:
         return True
     # NaN does not equal itself, and arrays compare item by item.
     return (before == after) is not False or (before != before and after != after)
-
-
-def has_secret(value: Any) -> bool:
-    return hasattr(value, "get_secret_value") or any(map(has_secret, (parts_of(value) or {}).values()))
