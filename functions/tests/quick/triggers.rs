@@ -420,3 +420,8 @@ async fn a_table_in_mode_auto_switches_until_its_mode_is_fixed() {
     command(&served, "switch totals log-reads", &[], 0);
     assert_eq!(command(&served, "tables", &[], 0), "totals  log-reads\n");
 }
+
+#[test]
+fn time_zones_are_bundled_for_systems_without_them() {
+    assert!(jiff::tz::TimeZoneDatabase::bundled().get("Europe/Berlin").is_ok());
+}

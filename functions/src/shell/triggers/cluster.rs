@@ -49,7 +49,6 @@ impl Environment for Cluster {
             let known: Vec<String> = jiff::tz::db().available().map(|zone| zone.to_string()).collect();
             let advice = match nearest(name, known.iter().map(String::as_str)) {
                 Some(guess) => format!("did you mean {guess}?"),
-                None if known.is_empty() => "this worker's system has no time zones: install tzdata".to_owned(),
                 None => "use an IANA name such as Europe/Berlin, or UTC".to_owned(),
             };
             format!("unknown time zone '{name:.80}': {advice}")
