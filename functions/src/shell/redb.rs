@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use flexlog_protocol::{SeqNum, disk};
-use parking_lot::Mutex;
+use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 use tokio::sync::oneshot;
 
@@ -33,7 +33,8 @@ type Leftover<'a> = (u64, u64, u32, &'a str, &'a str);
 /// A state store in a file, for one process at a time.
 #[derive(Clone, Debug)]
 pub struct Redb {
-    database: Arc<Database>,
+    /// `None` from an I/O error until the file is open again.
+    database: Arc<RwLock<Option<Database>>>,
     path: Arc<Path>,
     full_repair_bytes: u64,
     /// The batch that waits for its transaction, if there is one.
@@ -70,9 +71,10 @@ impl Redb {
     /// # Errors
     /// The file cannot be opened, is in use by another process, or is not a state store. It is left unchanged.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let database = open(path).map_err(|Failed(why)| StoreError { store: path.display().to_string(), why })?;
+        let database = create_if_missing(path).and_then(|()| open(path));
+        let database = database.map_err(|Failed(why)| StoreError { store: path.display().to_string(), why })?;
         Ok(Self {
-            database: Arc::new(database),
+            database: Arc::new(RwLock::new(Some(database))),
             path: path.into(),
             full_repair_bytes: FULL_REPAIR_BYTES,
             next_batch: Arc::default(),
@@ -81,6 +83,29 @@ impl Redb {
 
     fn error(&self, Failed(why): Failed) -> StoreError {
         StoreError { store: self.path.display().to_string(), why }
+    }
+
+    /// Opens the file again if a failure has closed it.
+    fn database(&self) -> Result<MappedRwLockReadGuard<'_, Database>, Failed> {
+        let mut shared = self.database.read();
+        if shared.is_none() {
+            drop(shared);
+            let mut exclusive = self.database.write();
+            if exclusive.is_none() {
+                *exclusive = Some(open(&self.path)?);
+            }
+            shared = RwLockWriteGuard::downgrade(exclusive);
+        }
+        Ok(RwLockReadGuard::map(shared, |database| database.as_ref().expect("it was opened under this lock")))
+    }
+
+    /// Runs `work`, and closes the file after an I/O error, such as a full disk: redb refuses it until it is reopened.
+    fn with_database<T>(&self, work: impl FnOnce(&Database) -> Result<T, Failed>) -> Result<T, StoreError> {
+        let result = self.database().and_then(|database| work(&database));
+        if result.is_err() {
+            self.database.write().take_if(|database| database.begin_write().is_err());
+        }
+        result.map_err(|why| self.error(why))
     }
 
     fn commit(&self, mut write: WriteTransaction) -> Result<(), Failed> {
@@ -102,11 +127,17 @@ impl Redb {
     }
 
     fn write_batch(self, batch: &Batch) {
-        // The batch grows until the previous transaction ends.
-        let write = self.database.begin_write().map_err(Failed::from);
-        *self.next_batch.lock() = Weak::new();
-        let puts = take(&mut *batch.lock());
-        let outcomes = write.and_then(|write| self.put_all(write, &puts)).map_err(|why| self.error(why));
+        let mut puts = None;
+        let close_batch = || {
+            *self.next_batch.lock() = Weak::new();
+            take(&mut *batch.lock())
+        };
+        let outcomes = self.with_database(|database| {
+            // The batch grows until the previous transaction ends.
+            let write = database.begin_write()?;
+            self.put_all(write, puts.insert(close_batch()))
+        });
+        let puts = puts.unwrap_or_else(close_batch);
         // A caller that has its reply may close the file, and open it again.
         drop(self);
         for (nth, put) in puts.into_iter().enumerate() {
@@ -131,12 +162,11 @@ impl Redb {
     /// Runs file operations on a blocking thread.
     async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Self) -> Result<T, Failed> + Send + 'static,
+        work: impl FnOnce(&Self, &Database) -> Result<T, Failed> + Send + 'static,
     ) -> Result<T, StoreError> {
         let store = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&store)).await;
-        let done = done.unwrap_or_else(|error| Err(Failed(error.to_string())));
-        done.map_err(|why| self.error(why))
+        let done = tokio::task::spawn_blocking(move || store.with_database(|database| work(&store, database))).await;
+        done.unwrap_or_else(|error| Err(self.error(Failed(error.to_string()))))
     }
 }
 
@@ -154,11 +184,13 @@ fn create(path: &Path) -> Result<(), Failed> {
     pending.replace().map_err(failed)
 }
 
-/// Creates the file if it is missing or empty. Refuses another program's file without changing it.
+/// An empty file counts as missing.
+fn create_if_missing(path: &Path) -> Result<(), Failed> {
+    if fs::metadata(path).is_ok_and(|file| file.len() > 0) { Ok(()) } else { create(path) }
+}
+
+/// Refuses another program's file without changing it.
 fn open(path: &Path) -> Result<Database, Failed> {
-    if fs::metadata(path).map_or(true, |file| file.len() == 0) {
-        create(path)?;
-    }
     let database = Database::builder().set_cache_size(CACHE_BYTES).open(path)?;
     let format = match database.begin_read()?.open_table(ABOUT) {
         Ok(about) => about.get("format")?.map(|format| format.value()),
@@ -185,7 +217,8 @@ impl<E: Into<redb::Error>> From<E> for Failed {
                 "it is a file of another program: name another file"
             }
             redb::Error::Corrupted(_) => "restore a backup of the file",
-            redb::Error::PreviousIo => "an earlier write failed: check the disk and its free space, and restart",
+            redb::Error::Io(why) if why.kind() == ErrorKind::StorageFull => "free space on its disk",
+            redb::Error::PreviousIo => "an earlier operation failed: check the disk and its free space",
             _ => return Self(error.to_string()),
         };
         Self(format!("{next} ({error})"))
@@ -194,6 +227,12 @@ impl<E: Into<redb::Error>> From<E> for Failed {
 
 fn floor(about: &impl ReadableTable<&'static str, u64>) -> Result<SeqNum, Failed> {
     Ok(about.get("floor")?.map_or(SeqNum::MIN, |floor| SeqNum::from_raw(floor.value())))
+}
+
+fn read_cell(database: &Database, table: &str, key: &str) -> Result<(Option<Cell>, SeqNum), Failed> {
+    let read = database.begin_read()?;
+    let cell = read.open_table(CELLS)?.get((table, key))?.map(|bytes| decode(bytes.value()));
+    Ok((cell.transpose()?, floor(&read.open_table(ABOUT)?)?))
 }
 
 /// The tables of a write transaction.
@@ -257,18 +296,18 @@ fn leftover<'a>(table: &'a str, key: &'a str, cell: &Cell) -> Option<Leftover<'a
 impl Store for Redb {
     async fn get(&self, table: &str, key: &str) -> Result<(Option<Cell>, SeqNum), StoreError> {
         // No blocking thread: cells that are read often are in the page cache.
-        let read = || -> Result<_, Failed> {
-            let read = self.database.begin_read()?;
-            let cell = read.open_table(CELLS)?.get((table, key))?.map(|bytes| decode(bytes.value()));
-            Ok((cell.transpose()?, floor(&read.open_table(ABOUT)?)?))
-        };
-        read().map_err(|why| self.error(why))
+        let found = self.database.try_read().and_then(|database| read_cell(database.as_ref()?, table, key).ok());
+        if let Some(found) = found {
+            return Ok(found);
+        }
+        let (table, key) = (table.to_owned(), key.to_owned());
+        self.blocking(move |_, database| read_cell(database, &table, &key)).await
     }
 
     async fn list(&self, table: &str, after: &str, limit: usize) -> Result<(Vec<(String, Cell)>, SeqNum), StoreError> {
         let (table, after) = (table.to_owned(), after.to_owned());
-        self.blocking(move |store| {
-            let read = store.database.begin_read()?;
+        self.blocking(move |_, database| {
+            let read = database.begin_read()?;
             let mut found = Vec::new();
             for entry in read.open_table(CELLS)?.range((&*table, &*after)..)? {
                 let (at, bytes) = entry?;
@@ -293,8 +332,8 @@ impl Store for Redb {
 
     async fn advance(&self, from: SeqNum, to: SeqNum, cells: Vec<(String, String, Cell)>) -> Result<bool, StoreError> {
         let now = host::now();
-        self.blocking(move |store| {
-            let write = store.database.begin_write()?;
+        self.blocking(move |store, database| {
+            let write = database.begin_write()?;
             {
                 let mut about = write.open_table(ABOUT)?;
                 if floor(&about)? != from {
@@ -316,6 +355,8 @@ impl Store for Redb {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use futures::FutureExt;
     use futures::future::join_all;
 
@@ -344,10 +385,30 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_store_continues_after_a_full_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("store");
+        let store = Redb::open(&path).unwrap();
+        let fill_disk = || {
+            *store.database.write() = None;
+            let (database, is_full) = stores::full_disk::open(&path);
+            is_full.store(true, Ordering::Relaxed);
+            *store.database.write() = Some(database);
+        };
+        assert_eq!(store.put("t", "a", cell(1)).await, Ok(true));
+        fill_disk();
+        assert!(store.put("t", "a", cell(2)).await.is_err());
+        assert_eq!(store.get("t", "a").await, Ok((Some(cell(1)), SeqNum::MIN)));
+        fill_disk();
+        assert!(store.advance(SeqNum::MIN, SeqNum::MIN.above(), Vec::new()).await.is_err());
+        assert_eq!(store.put("t", "a", cell(2)).await, Ok(true));
+    }
+
+    #[tokio::test]
     async fn waiting_puts_share_a_transaction() {
         let folder = tempfile::tempdir().unwrap();
         let store = Redb::open(&folder.path().join("store")).unwrap();
-        let previous = store.database.begin_write().unwrap();
+        let previous = store.database.read().as_ref().unwrap().begin_write().unwrap();
         let mut puts = [2, 1, 3].map(|count| store.put("t", "a", cell(count)));
         for put in &mut puts {
             assert_eq!(put.now_or_never(), None);

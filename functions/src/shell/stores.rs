@@ -1,5 +1,7 @@
 //! Limits and messages that the state stores share.
 
+#[cfg(test)]
+pub(super) mod full_disk;
 #[cfg(any(feature = "postgres", feature = "valkey"))]
 mod servers;
 

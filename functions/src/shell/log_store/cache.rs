@@ -294,51 +294,15 @@ impl Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    use redb::backends::FileBackend;
-    use redb::{BackendError, StorageBackend};
+    use std::sync::atomic::Ordering;
 
     use super::*;
-
-    #[derive(Debug)]
-    struct Disk {
-        file: FileBackend,
-        is_full: Arc<AtomicBool>,
-    }
-
-    impl StorageBackend for Disk {
-        fn len(&self) -> Result<u64, BackendError> {
-            self.file.len()
-        }
-
-        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-            self.file.read(offset, out)
-        }
-
-        fn set_len(&self, len: u64) -> Result<(), BackendError> {
-            self.file.set_len(len)
-        }
-
-        fn sync_data(&self) -> Result<(), BackendError> {
-            self.file.sync_data()
-        }
-
-        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-            if self.is_full.load(Ordering::Relaxed) {
-                return Err(io::Error::from(io::ErrorKind::StorageFull).into());
-            }
-            self.file.write(offset, data)
-        }
-    }
+    use crate::shell::stores::full_disk;
 
     #[test]
     fn it_continues_after_a_full_disk() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let is_full = Arc::new(AtomicBool::new(false));
-        let disk = Disk { file: FileBackend::new(file.reopen().unwrap()), is_full: Arc::clone(&is_full) };
-        let database = Database::builder().create_with_backend(disk).unwrap();
+        let (database, is_full) = full_disk::open(file.path());
         let cache = Cache { database: Mutex::new(Some(Arc::new(database))), path: file.path().into() };
         let state = State::replaying(7, State::default().start);
         cache.reset(state).unwrap();
