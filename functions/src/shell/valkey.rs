@@ -12,6 +12,7 @@
 //! Scripts compare sequence numbers as text, since Lua's numbers have only 53 bits.
 
 mod address;
+mod cluster;
 mod connection;
 mod durability;
 
@@ -30,6 +31,18 @@ use crate::core::{Cell, Store, StoreError};
 
 const FORMAT: u32 = 1;
 
+/// The beginning of every script. A primary keeps its connections when it becomes a replica.
+const ON_PRIMARY: &str = "
+    local replication = redis.pcall('INFO', 'replication')
+    if type(replication) == 'string' and string.find(replication, 'role:slave', 1, true) then
+        return redis.error_reply('READONLY the operation was refused')
+    end
+";
+
+/// Precedes a read: a write that changes nothing. It fails on a replica that hides `INFO`, and on a primary that has
+/// lost its `min-replicas-to-write`. Before another write, it would exempt the script from `maxmemory`.
+const WRITABLE: &str = "redis.call('HDEL', KEYS[1], '')";
+
 /// Creates the application's keys if they are missing, and returns the stored format.
 const OPEN: &str = "
     if redis.call('EXISTS', KEYS[1]) == 0 then
@@ -37,7 +50,7 @@ const OPEN: &str = "
     end
     return redis.call('HGET', KEYS[1], 'format')";
 
-/// The beginning of all other scripts. They return an empty list if the application's data is missing.
+/// Shared by all other scripts. They return an empty list if the application's data is missing.
 ///
 /// A cell is its version (32 bytes), its expiry (20), `=` or, if it is deleted, `-`, and its value. An entry of
 /// `leftovers` is the expiry (zeros if the cell is deleted), the version, and the cell's field.
@@ -116,11 +129,12 @@ struct Scripts {
 }
 
 static SCRIPTS: LazyLock<Scripts> = LazyLock::new(|| {
-    let script = |code: &str| Script::new(&format!("{COMMON}{code}"));
+    let script = |code: &str| Script::new(&format!("{ON_PRIMARY}{COMMON}{code}"));
+    let read = |code: &str| Script::new(&format!("{ON_PRIMARY}{WRITABLE}{COMMON}{code}"));
     Scripts {
-        open: Script::new(OPEN),
-        get: script(GET),
-        list: script(LIST),
+        open: Script::new(&format!("{ON_PRIMARY}{OPEN}")),
+        get: read(GET),
+        list: read(LIST),
         put: script(PUT),
         advance: script(ADVANCE),
         remove_obsolete: script(REMOVE_OBSOLETE),
@@ -142,7 +156,8 @@ pub struct Valkey {
 
 impl Valkey {
     /// Opens an application's store. `server` is `redis://user:password@host:port/database`, `rediss://…` for TLS, or
-    /// `redis+unix:///path`; `valkey` may stand for `redis`. Several applications can share a server.
+    /// `redis+unix:///path`; `valkey` may stand for `redis`. Several applications can share a server. For a cluster,
+    /// name one or more of its nodes, as `host:port,host:port`. Sentinel is not supported.
     ///
     /// The URL's parameters `sslrootcert`, `sslcert` and `sslkey` name PEM files for TLS. `request_timeout` is in
     /// seconds, with a default of 10. `persistence=external` declares that the service persists writes without an
@@ -152,18 +167,7 @@ impl Valkey {
     /// The URL is invalid, or the server is unreachable, refuses the user, has data in a newer format, or is known to
     /// lose acknowledged writes. Settings that the server hides only cause a warning.
     pub async fn open(server: &str, application: &str) -> Result<Self, StoreError> {
-        let address =
-            Address::parse(server).map_err(|why| StoreError { store: "the store in Valkey".to_owned(), why })?;
-        let name = format!("the store of '{application}' in Valkey at {}", address.location);
-        let keys = ["about", "cells", "order", "leftovers"].map(|key| format!("{{flexlog:{application}}}:{key}"));
-        let store = Self { connection: Arc::new(Connection::new(address)), keys, name };
-        let mut open = store.invocation(&SCRIPTS.open);
-        let format = store.connection.run(open.arg(ordered::number(SeqNum::MIN)), Duration::ZERO).await;
-        let format: String = format.map_err(|failure| store.error(failure))?;
-        if format != FORMAT.to_string() {
-            return Err(store.error(stores::other_format(format, FORMAT)));
-        }
-        Ok(store)
+        Self::new(server, application)?.opened().await
     }
 
     /// As [`Valkey::open`], but waits while the server is unreachable or loading its data.
@@ -171,12 +175,40 @@ impl Valkey {
     /// # Errors
     /// The address is invalid, or the server refuses the client or has unsafe settings.
     pub async fn open_when_up(server: &str, application: &str) -> Result<Self, StoreError> {
-        if let Ok(address) = Address::parse(server) {
-            let location = address.location.clone();
-            let connection = Connection::new(address);
-            stores::wait_for_server(&location, || connection.outage()).await;
+        let store = Self::new(server, application)?;
+        let outage = || async { store.initialize().await.err().filter(Failure::is_outage).map(|why| why.to_string()) };
+        stores::wait_for_server(&store.connection.address().location, outage).await;
+        store.opened().await
+    }
+
+    /// Connects at the first operation.
+    fn new(server: &str, application: &str) -> Result<Self, StoreError> {
+        let address =
+            Address::parse(server).map_err(|why| StoreError { store: "the store in Valkey".to_owned(), why })?;
+        let name = format!("the store of '{application}' in Valkey at {}", address.location);
+        let keys = ["about", "cells", "order", "leftovers"].map(|key| format!("{{flexlog:{application}}}:{key}"));
+        Ok(Self { connection: Arc::new(Connection::new(address)), keys, name })
+    }
+
+    async fn opened(self) -> Result<Self, StoreError> {
+        let format = self.initialize().await.map_err(|failure| self.error(failure))?;
+        if format != FORMAT.to_string() {
+            return Err(self.error(stores::other_format(format, FORMAT)));
         }
-        Self::open(server, application).await
+        Ok(self)
+    }
+
+    /// Runs `OPEN`, through the first node of the URL that is up.
+    async fn initialize(&self) -> Result<String, Failure> {
+        let mut open = self.invocation(&SCRIPTS.open);
+        open.arg(ordered::number(SeqNum::MIN));
+        for _ in 1..self.connection.address().nodes.len() {
+            match self.connection.run(&open, Duration::ZERO).await {
+                Err(failure) if failure.is_outage() => tracing::debug!(%failure, "trying the next Valkey node"),
+                result => return result,
+            }
+        }
+        self.connection.run(&open, Duration::ZERO).await
     }
 
     fn error(&self, why: impl ToString) -> StoreError {
@@ -190,7 +222,7 @@ impl Valkey {
         invocation
     }
 
-    /// Runs a script that begins with `COMMON`, and returns the first element of its result and the rest.
+    /// Runs a script that has `COMMON`, and returns the first element of its result and the rest.
     async fn run<T: FromRedisValue>(
         &self,
         script: &ScriptInvocation<'_>,

@@ -72,6 +72,19 @@ async fn an_unusable_database_is_refused_with_a_next_step() {
 }
 
 #[tokio::test]
+async fn a_server_that_became_read_only_answers_no_reads() {
+    let Some(database) = Database::postgres() else { return };
+    let store = open(&database.address()).await;
+    assert_eq!(store.put("t", "a", cell(1, 1)).await, Ok(true));
+    run(&database, "ALTER SYSTEM SET default_transaction_read_only = on");
+    run(&database, "SELECT pg_reload_conf()");
+    until("the server has reloaded", || run(&database, "SHOW transaction_read_only") == "on");
+    let error = store.get("t", "a").await.unwrap_err();
+    assert!(error.why.contains("the server is read-only"), "{error}");
+    assert!(store.list("t", "", 1).await.is_err());
+}
+
+#[tokio::test]
 async fn unsafe_defaults_are_overridden_in_every_transaction() {
     let Some(mut database) = Database::postgres() else { return };
     database.stop();

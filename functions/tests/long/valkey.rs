@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use flexlog_functions::{Cell, Valkey};
+use flexlog_functions::{Cell, Store, Valkey};
 use flexlog_testkit::database::Database;
 use flexlog_testkit::process::Signal;
 use flexlog_testkit::{free_port, until};
@@ -89,6 +89,35 @@ async fn an_unusable_server_is_refused_with_a_next_step() {
 }
 
 #[tokio::test]
+async fn a_demoted_primary_answers_no_reads() {
+    let Some(database) = Database::redis() else { return };
+    run(&database, "ACL SETUSER app on >secret ~* +@all -info");
+    let store = open(&database.address()).await;
+    let without_info = open(&format!("{}?user=app&pass=secret", database.address())).await;
+    let refuses_reads = async |store: &dyn Store, expected: &str| {
+        let errors = [store.get("t", "a").await.unwrap_err(), store.list("t", "", 1).await.unwrap_err()];
+        assert!(errors.iter().all(|error| error.why.contains(expected)), "{errors:?}");
+    };
+    run(&database, &format!("REPLICAOF 127.0.0.1 {}", free_port()));
+    refuses_reads(&*without_info, "replica").await;
+    run(&database, "CONFIG SET replica-read-only no");
+    refuses_reads(&*store, "the server is a replica").await;
+
+    run(&database, "REPLICAOF NO ONE");
+    assert_eq!(store.get("t", "a").await, Ok((None, at(0))));
+    run(&database, "CONFIG SET min-replicas-to-write 1");
+    refuses_reads(&*store, "NOREPLICAS").await;
+}
+
+#[tokio::test]
+async fn several_servers_outside_a_cluster_are_refused() {
+    let Some(mut database) = Database::redis() else { return };
+    let port = free_port();
+    restart(&mut database, &format!("port {port}"));
+    assert_refused(&format!("redis://127.0.0.1:{},127.0.0.1:{port}", free_port()), "they are no cluster").await;
+}
+
+#[tokio::test]
 async fn an_invalid_url_is_explained_without_the_password() {
     for (address, expected) in [
         ("redis:/:secret@127.0.0.1", "write redis://user:password@host:port"),
@@ -97,6 +126,8 @@ async fn an_invalid_url_is_explained_without_the_password() {
         ("rediss://:secret@127.0.0.1#insecure", "sslrootcert"),
         ("rediss://:secret@127.0.0.1?sslcert=a", "both sslcert and sslkey"),
         ("redis://:secret@127.0.0.1?sslrootcert=a", "begin it with rediss://"),
+        ("redis+sentinel://:secret@127.0.0.1", "Sentinel is not supported"),
+        ("redis://:secret@127.0.0.1:1,", "write redis://user:password@host:port"),
         ("redis://:secret@127.0.0.1?persistence=no", "persistence=external"),
         ("redis://:secret@127.0.0.1?request_timeout=-1", "invalid request_timeout"),
     ] {
@@ -209,11 +240,14 @@ async fn a_full_server_recovers_when_its_cells_expire() {
 }
 
 #[tokio::test]
-async fn any_node_of_a_cluster_leads_to_the_applications_slot() {
+async fn any_node_of_a_cluster_leads_to_the_slot_also_after_a_failover() {
     let (Some(owner), Some(other)) = (Database::redis(), Database::redis()) else { return };
-    let [(owner, port, bus), (other, other_port, _)] = [owner, other].map(|mut node| {
+    let [(mut owner, port, bus), (other, other_port, _)] = [owner, other].map(|mut node| {
         let (port, bus) = (free_port(), free_port());
-        restart(&mut node, &format!("port {port}\ncluster-enabled yes\ncluster-port {bus}"));
+        restart(
+            &mut node,
+            &format!("port {port}\ncluster-enabled yes\ncluster-port {bus}\nrepl-diskless-sync-delay 0"),
+        );
         (node, port, bus)
     });
     run(&owner, "CLUSTER ADDSLOTSRANGE 0 16383");
@@ -224,4 +258,19 @@ async fn any_node_of_a_cluster_leads_to_the_applications_slot() {
     let store = open(&format!("redis://127.0.0.1:{other_port}")).await;
     assert_eq!(store.put("t", "a", cell(1, 1)).await, Ok(true));
     assert_eq!(query::<u64>(&owner, "HLEN {flexlog:bank}:cells"), 1);
+
+    // A replica is listed once it has received a write.
+    run(&other, &format!("CLUSTER REPLICATE {}", query::<String>(&owner, "CLUSTER MYID")));
+    until("the replica is listed", || {
+        run(&owner, "INCR written");
+        query::<Vec<Vec<redis::Value>>>(&owner, "CLUSTER SLOTS")[0].len() == 4
+    });
+    let store = open(&format!("redis://127.0.0.1:{port}")).await;
+    until("the replica has the data", || query::<u64>(&other, "DBSIZE") == query::<u64>(&owner, "DBSIZE"));
+    owner.stop();
+    run(&other, "CLUSTER FAILOVER TAKEOVER");
+    until("the replica serves", || query::<String>(&other, "CLUSTER INFO").contains("cluster_state:ok"));
+    assert_eq!(with_retries(|| store.get("t", "a")).await, (Some(cell(1, 1)), at(0)));
+    let store = open(&format!("redis://127.0.0.1:{port},127.0.0.1:{other_port}")).await;
+    assert_eq!(store.get("t", "a").await, Ok((Some(cell(1, 1)), at(0))));
 }

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_postgres::config::{Config, SslMode};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Error, Row};
+use tokio_postgres::{Error, Row, SimpleQueryMessage};
 
 use super::address::{Address, config_of_each_host};
 use super::tls::{self, Tls};
@@ -78,12 +78,17 @@ impl Pool {
         let begin = begin(server_timeout, self.request_timeout / 2);
         // The first poll queues all three, so the transaction ends even if this future is dropped.
         let pipeline = join3(
-            client.batch_execute(&begin),
+            client.simple_query(&begin),
             client.query_typed(statement, parameters),
             client.batch_execute("COMMIT"),
         );
         let why = match timeout(client_timeout, pipeline).await {
-            Ok((Ok(()), Ok(rows), Ok(()))) => return Ok(rows),
+            Ok((Ok(begun), _, _)) if !accepts_writes(&begun) => {
+                // The idle connections lead to the same server.
+                self.connections.retain(|_, _| false);
+                "the server is read-only, so it may lack acknowledged writes: connect to the primary".to_owned()
+            }
+            Ok((Ok(_), Ok(rows), Ok(()))) => return Ok(rows),
             Ok((Err(error), _, _) | (_, Err(error), _) | (_, _, Err(error))) => explain(&error),
             Err(_) => {
                 // The idle connections lead to the same silent server, and each would take another timeout.
@@ -129,16 +134,28 @@ impl Pool {
 /// The idle timeout releases the locks of a worker that is cut off between the statement and its `COMMIT`. The
 /// planner's settings make each statement follow its index even if the table's statistics are missing or stale;
 /// otherwise one page could cost as much as the whole table. They inflate estimated costs, which would trigger the JIT.
+///
+/// The last result says whether the server is still the primary: a connection to a pooler outlasts a switchover.
 fn begin(statement_timeout: Duration, idle_timeout: Duration) -> String {
     format!(
         "BEGIN ISOLATION LEVEL READ COMMITTED;
         SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};
         SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off;
         SET LOCAL jit = off;
-        SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'",
+        SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off';
+        SHOW transaction_read_only",
         statement_timeout.as_millis(),
         idle_timeout.as_millis()
     )
+}
+
+/// Decodes the results of [`begin`].
+fn accepts_writes(begun: &[SimpleQueryMessage]) -> bool {
+    let last_value = begun.iter().rev().find_map(|message| match message {
+        SimpleQueryMessage::Row(row) => row.try_get(0).ok().flatten(),
+        _ => None,
+    });
+    last_value == Some("off")
 }
 
 async fn check_fsync(client: &ClientWrapper) -> Result<(), HookError> {

@@ -11,30 +11,44 @@ use super::durability::Persistence;
 use crate::shell::stores::{self, HIDDEN_ADDRESS, read_tls_file};
 
 const SYNTAX: &str = "write redis://user:password@host:port or rediss://…, with special characters percent-encoded";
+pub(super) const NO_SENTINEL: &str =
+    "Sentinel is not supported: name an address that follows the primary, or the nodes of a cluster";
 
 /// A parsed URL.
 pub(super) struct Address {
     info: ConnectionInfo,
+    /// One server, or several nodes of a cluster.
+    pub nodes: Vec<ConnectionAddr>,
     root_certificates: Option<PathBuf>,
     /// The client's certificate and its key.
     identity: Option<(PathBuf, PathBuf)>,
     pub persistence: Persistence,
     pub request_timeout: Duration,
-    /// The host and the port, for messages.
+    /// The hosts and their ports, for messages.
     pub location: String,
 }
 
-/// A node of a cluster. An empty host stands for that of the URL.
-pub(super) struct Node {
-    pub host: String,
-    pub port: u16,
+/// One URL for each of the hosts that `text` lists with commas.
+fn url_of_each_host(text: &str) -> Vec<String> {
+    let authority = text.find("://").map_or(0, |scheme| scheme + 3);
+    let end = text[authority..].find(['/', '?', '#']).map_or(text.len(), |length| authority + length);
+    let start = text[authority..end].rfind('@').map_or(authority, |user| authority + user + 1);
+    text[start..end].split(',').map(|host| format!("{}{host}{}", &text[..start], &text[end..])).collect()
 }
 
 impl Address {
     pub fn parse(text: &str) -> Result<Self, String> {
-        let invalid = || format!("invalid URL: {SYNTAX}");
-        let url = redis::parse_redis_url(text).ok_or_else(invalid)?;
-        let info = url.clone().into_connection_info().map_err(|_| invalid())?;
+        if text.split(':').next().is_some_and(|scheme| scheme.ends_with("sentinel")) {
+            return Err(NO_SENTINEL.to_owned());
+        }
+        let parse = |text: &String| {
+            let url = redis::parse_redis_url(text)?;
+            Some((url.clone().into_connection_info().ok()?, url))
+        };
+        let each: Option<Vec<_>> = url_of_each_host(text).iter().map(parse).collect();
+        let each = each.unwrap_or_default();
+        let nodes: Vec<_> = each.iter().map(|(info, _)| info.addr().clone()).collect();
+        let (info, url) = each.into_iter().next().ok_or_else(|| format!("invalid URL: {SYNTAX}"))?;
         let parameters: HashMap<_, _> = url.query_pairs().collect();
         let parameter = |name: &str| parameters.get(name).map(AsRef::<str>::as_ref);
         let root_certificates = parameter("sslrootcert").map(PathBuf::from);
@@ -62,22 +76,14 @@ impl Address {
             parameter("request_timeout").map_or(Ok(stores::REQUEST_TIMEOUT), stores::parse_request_timeout)?;
         // An unencoded '?' or '#' in the password ends the authority early.
         let is_ambiguous = url.has_host() && [url.query(), url.fragment()].iter().flatten().any(|it| it.contains('@'));
-        let location = if is_ambiguous { HIDDEN_ADDRESS.to_owned() } else { info.addr().to_string() };
-        Ok(Self { info, root_certificates, identity, persistence, request_timeout, location })
+        let hosts: Vec<_> = nodes.iter().map(ToString::to_string).collect();
+        let location = if is_ambiguous { HIDDEN_ADDRESS.to_owned() } else { hosts.join(",") };
+        Ok(Self { info, nodes, root_certificates, identity, persistence, request_timeout, location })
     }
 
-    /// A client for the URL's server, or for another node of its cluster. Rereads the TLS files, which may be renewed.
-    pub fn client(&self, node: Option<&Node>) -> Result<Client, String> {
-        let mut address = self.info.addr().clone();
-        if let Some(node) = node
-            && let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } = &mut address
-        {
-            if !node.host.is_empty() {
-                host.clone_from(&node.host);
-            }
-            *port = node.port;
-        }
-        let info = self.info.clone().set_addr(address);
+    /// A client for one node. Rereads the TLS files, which may be renewed.
+    pub fn client(&self, node: &ConnectionAddr) -> Result<Client, String> {
+        let info = self.info.clone().set_addr(node.clone());
         if !matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
             return Client::open(info).map_err(|error| error.to_string());
         }

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, FromRedisValue, InfoDict};
 
+use super::address::{Address, NO_SENTINEL};
 use super::connection::Failure;
 
 /// What makes the server's writes durable.
@@ -20,17 +21,18 @@ const APPEND_ONLY_FILE: [(&str, &str); 3] =
     [("appendonly", "yes"), ("appendfsync", "always"), ("no-appendfsync-on-rewrite", "no")];
 
 /// Refuses a server that is known to be unsafe. Returns the required settings that it hides, as `name value`.
-pub(super) async fn check(
-    connection: &mut MultiplexedConnection,
-    persistence: Persistence,
-) -> Result<Vec<String>, Failure> {
+pub(super) async fn check(connection: &mut MultiplexedConnection, address: &Address) -> Result<Vec<String>, Failure> {
     let info = query_if_allowed::<InfoDict>(connection, &redis::cmd("INFO")).await?;
     let info = |name| info.as_ref()?.get::<String>(name);
-    // A replica would answer reads with stale data, except in a cluster, where it redirects them.
-    if info("role").as_deref() == Some("slave") && info("cluster_enabled").as_deref() != Some("1") {
-        return Err(Failure::Other("the server is a replica: connect to its primary".to_owned()));
+    if info("redis_mode").or_else(|| info("server_mode")).as_deref() == Some("sentinel") {
+        return Err(Failure::Other(NO_SENTINEL.to_owned()));
     }
-    let file_settings = if persistence == Persistence::AppendOnlyFile { &APPEND_ONLY_FILE[..] } else { &[] };
+    // Outside a cluster, two servers may both take themselves for the primary.
+    if address.nodes.len() > 1 && info("cluster_enabled").as_deref() == Some("0") {
+        let why = "the URL names several servers, and they are no cluster: name one address that follows the primary";
+        return Err(Failure::Other(why.to_owned()));
+    }
+    let file_settings = if address.persistence == Persistence::AppendOnlyFile { &APPEND_ONLY_FILE[..] } else { &[] };
     let mut hidden = Vec::new();
     for &(name, required) in file_settings.iter().chain([&EVICTION]) {
         let config: Option<HashMap<String, String>> =
@@ -62,7 +64,7 @@ fn refusal(name: &str, value: &str, required: &str) -> String {
 }
 
 /// `None` if the command is renamed, disabled or denied. A temporary error must not pass for that.
-async fn query_if_allowed<T: FromRedisValue>(
+pub(super) async fn query_if_allowed<T: FromRedisValue>(
     connection: &mut MultiplexedConnection,
     command: &Cmd,
 ) -> Result<Option<T>, Failure> {
