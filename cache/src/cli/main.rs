@@ -152,10 +152,9 @@ fn print_status(status: &SiteStatus) {
         print_line(format!("  {}  {}  {} born{role}", member.site, member.address.escape_debug(), member.born));
     }
     status.removed.iter().for_each(|site| print_line(format!("  {site}  removed")));
-    status
-        .problems
-        .iter()
-        .for_each(|problem| print_line(format!("problem: {}", problem.replace(char::is_control, " "))));
+    for problem in &status.problems {
+        print_line(format!("problem: {}", flexlog_service::escape::line(problem)));
+    }
 }
 
 async fn run(command: Command) -> Outcome<ExitCode> {

@@ -123,7 +123,7 @@ fn export(objects: &Objects, scope: &str) -> io::Result<()> {
     let mut output = BufWriter::new(io::stdout().lock());
     let site = objects.site().to_string();
     let header = json!({ "format": EXPORT_FORMAT, "version": EXPORT_VERSION, "site": site, "prefix": scope });
-    writeln!(output, "{}", format::printable_json(&header.to_string()))?;
+    writeln!(output, "{}", flexlog_service::escape::json(&header.to_string()))?;
     write_each(&mut output, objects, |object| format::json(object, TextForm::Updates))?;
     writeln!(output, "{}", json!({ "objects": objects.iter().len() }))?;
     output.flush()

@@ -17,6 +17,7 @@ use flexlog_edge::limits::VALUE_BYTES;
 use flexlog_edge::primary::Status;
 use flexlog_edge::system::SystemCall;
 use flexlog_edge::{Key, Value};
+use flexlog_service::escape;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -190,11 +191,6 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     Err(format!("invalid name '{}': use 1 to {NAME_BYTES} ASCII letters, digits, _ and -", text.escape_debug()))
 }
 
-/// Escapes control characters, so that a user's text stays on its line.
-fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
-}
-
 /// A time since 1970 in RFC 3339.
 fn timestamp(time: Duration) -> String {
     let parsed = i64::try_from(time.as_secs()).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
@@ -238,7 +234,7 @@ async fn list(target: &Target, prefix: &str, as_json: bool) -> Result {
     loop {
         let page = session.call(AdminCall::List { prefix: prefix.to_owned(), after }.input()).await?;
         let mut keys: Vec<Key> = decode_reply(&page)?;
-        let line = |key: &Key| if as_json { json!(**key).to_string() } else { printable(key) } + "\n";
+        let line = |key: &Key| if as_json { escape::json(&json!(**key).to_string()) } else { escape::line(key.as_bytes()) } + "\n";
         match std::io::stdout().write_all(keys.iter().map(line).collect::<String>().as_bytes()) {
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
             written => written?,

@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use flexlog_functions::{
     BulkReport, CallInfo, EndedCall, EndedCalls, Error, Id, JournalInfo, Search, Stuck, format_span, format_time,
 };
+use flexlog_service::escape;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::admin::Admin;
 use crate::rerun::Rerun;
-use crate::{Outcome, say};
+use crate::{Outcome, say, say_json};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -161,7 +162,7 @@ pub(crate) fn print<T: DeserializeOwned>(
     lines: impl FnOnce(T) -> Vec<String>,
 ) -> Outcome<()> {
     if admin.json {
-        return Ok(writeln!(io::stdout(), "{reply}")?);
+        return say_json(&reply);
     }
     lines(serde_json::from_value(reply)?).iter().try_for_each(|line| say(line))
 }
@@ -343,7 +344,8 @@ impl Ls {
         let mut output = io::BufWriter::new(io::stdout());
         write!(output, "[")?;
         for (nth, call) in calls.iter().enumerate() {
-            write!(output, "{}{}", if nth == 0 { "" } else { "," }, serde_json::from_str::<Value>(call.get())?)?;
+            let call = serde_json::from_str::<Value>(call.get())?.to_string();
+            write!(output, "{}{}", if nth == 0 { "" } else { "," }, escape::json(&call))?;
         }
         writeln!(output, "]")?;
         Ok(output.flush()?)

@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use flexlog_functions::{Deployed, Deployment, Fun, Keyed, Worker};
+use flexlog_service::escape;
 use flexlog_text::encoding::read_secret;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::admin::Admin;
-use crate::{Outcome, say};
+use crate::{Outcome, say, say_json};
 
 const KEY_VARIABLE: &str = "FLEXLOG_SIGNING_KEY";
 
@@ -43,13 +44,13 @@ impl Command {
                 let answer =
                     admin.ask(Method::DELETE, &format!("deployments/{version}?force={force}"), Value::Null).await?;
                 for warning in warnings {
-                    writeln!(io::stderr(), "warning: {warning}")?;
+                    writeln!(io::stderr(), "warning: {}", escape::line(warning))?;
                 }
                 answer
             }
         };
         if admin.json {
-            return Ok(writeln!(io::stdout(), "{answer}")?);
+            return say_json(&answer);
         }
         let lines = match self {
             Self::Deploy { .. } => report(&serde_json::from_value(answer)?),

@@ -14,6 +14,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use flexlog_service::escape;
+use serde_json::Value;
 
 use crate::admin::Admin;
 
@@ -44,15 +46,14 @@ enum Command {
     Triggers(triggers::Command),
 }
 
-/// Escapes control characters, so that users' text cannot control the terminal.
-fn printable(line: &str) -> String {
-    let escaped = |char: char| if char.is_control() { char.escape_default().to_string() } else { char.to_string() };
-    line.chars().map(escaped).collect()
-}
-
 /// Prints a line that may hold users' text.
 fn say(line: &str) -> Outcome<()> {
-    Ok(writeln!(io::stdout(), "{}", printable(line))?)
+    Ok(writeln!(io::stdout(), "{}", escape::line(line))?)
+}
+
+/// Prints a value that may hold users' text.
+fn say_json(value: &Value) -> Outcome<()> {
+    Ok(writeln!(io::stdout(), "{}", escape::json(&value.to_string()))?)
 }
 
 impl Cli {
@@ -72,7 +73,7 @@ impl Cli {
 async fn main() -> ExitCode {
     match flexlog_service::variables::parse::<Cli>().run().await {
         Err(error) if error.downcast_ref().map(io::Error::kind) != Some(io::ErrorKind::BrokenPipe) => {
-            let lines: Vec<_> = error.to_string().lines().map(printable).collect();
+            let lines: Vec<_> = error.to_string().lines().map(escape::line).collect();
             eprintln!("flexlog-functions: {}", lines.join("\n"));
             ExitCode::FAILURE
         }

@@ -1,7 +1,6 @@
 //! The commands for schedules, consumers, limits and table modes.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
 
 use axum::http::Method;
 use clap::{ArgGroup, Args, Subcommand};
@@ -14,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::admin::Admin;
-use crate::{Outcome, say};
+use crate::{Outcome, say, say_json};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -302,7 +301,7 @@ fn describe_table(info: &TableInfo) -> String {
 /// Prints the worker's answer as it is with `--json`, and else the lines made from it.
 fn print(admin: &Admin, answer: Value, lines: impl FnOnce(Value) -> serde_json::Result<Vec<String>>) -> Outcome<()> {
     if admin.json {
-        return Ok(writeln!(io::stdout(), "{answer}")?);
+        return say_json(&answer);
     }
     lines(answer)?.iter().try_for_each(|line| say(line))
 }

@@ -7,7 +7,7 @@ use clap::builder::styling::Style;
 use flexlog_protocol::{Record, SeqNum};
 use serde_json::{Value, json};
 
-use super::terminal::{self, DIM, PLAIN, Terminal};
+use super::terminal::{DIM, PLAIN, Terminal};
 use super::{Stop, moment, note, printed};
 
 /// What is printed of a record.
@@ -70,7 +70,7 @@ impl Output {
     /// One object on a line of its own.
     pub fn object(&mut self, value: &Value) -> Result<(), Stop> {
         match self.terminal {
-            Some(_) => writeln!(self.to, "{}", terminal::escaped_json(&value.to_string())),
+            Some(_) => writeln!(self.to, "{}", flexlog_service::escape::json(&value.to_string())),
             None => writeln!(self.to, "{value}"),
         }
         .map_err(closed)

@@ -1,9 +1,9 @@
 //! Formatting for terminals only: styles, and escapes for control characters in users' text.
 
-use std::fmt::Write as _;
 use std::io::{self, IsTerminal};
 
 use clap::builder::styling::{AnsiColor, Style};
+use flexlog_service::escape;
 
 /// Ordinary text.
 pub const PLAIN: Style = Style::new();
@@ -41,7 +41,7 @@ impl Terminal {
     /// Bytes of any origin, as text within one line.
     pub fn show(self, style: Style, bytes: &[u8]) -> String {
         let style = if self.has_colours { style } else { PLAIN };
-        format!("{style}{}{style:#}", escaped(bytes))
+        format!("{style}{}{style:#}", escape::line(bytes))
     }
 
     /// Text of any origin, whose line breaks stay.
@@ -56,37 +56,4 @@ pub fn remark(message: &str) -> String {
         Some(terminal) => format!("{} {}", terminal.show(BOLD, b"flexlog:"), terminal.show_lines(PLAIN, message)),
         None => format!("flexlog: {message}"),
     }
-}
-
-/// Whether a character moves the cursor, begins a control sequence, or reverses the text around it.
-fn controls(c: char) -> bool {
-    (c.is_control() && c != '\t') || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-fn escaped(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match (controls(c), c.is_ascii()) {
-                (false, _) => text.push(c),
-                (true, true) => text.extend((c as u8).escape_ascii().map(char::from)),
-                (true, false) => text.extend(c.escape_unicode()),
-            }
-        }
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
-}
-
-/// The same JSON value with escapes for the control characters that JSON allows in its strings.
-pub fn escaped_json(json: &str) -> String {
-    json.chars().fold(String::with_capacity(json.len()), |mut text, c| {
-        if controls(c) {
-            // Writing to a string cannot fail.
-            let _ = write!(text, "\\u{:04x}", u32::from(c));
-        } else {
-            text.push(c);
-        }
-        text
-    })
 }

@@ -5,7 +5,7 @@
 //!
 //! | feature | modules |
 //! |---|---|
-//! | `cli` | `logging`, `lifecycle` (signals and systemd), `connect` and `exposure` (options), `variables` |
+//! | `cli` | `logging`, `lifecycle` (signals and systemd), `connect` and `exposure` (options), `variables`, `escape` |
 //! | `quic` | the certificate options of `connect` |
 //! | `http-client` | `http::client` |
 //! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`, `share`; with `cli` also `http::options` |
@@ -17,6 +17,8 @@
 
 #[cfg(feature = "cli")]
 pub mod connect;
+#[cfg(feature = "cli")]
+pub mod escape;
 #[cfg(feature = "cli")]
 pub mod exposure;
 #[cfg(feature = "cli")]

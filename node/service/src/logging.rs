@@ -210,11 +210,12 @@ where
 fn line(is_json: bool, time: &str, event: &str, suppressed: u64) -> String {
     if is_json {
         let suppressed = if suppressed > 0 { format!("\"suppressed\":{suppressed},") } else { String::new() };
-        return format!("{{\"timestamp\":\"{time}\",{suppressed}{}", event.strip_prefix('{').unwrap_or(event));
+        let fields = crate::escape::json(event.strip_prefix('{').unwrap_or(event));
+        return format!("{{\"timestamp\":\"{time}\",{suppressed}{fields}");
     }
     let mut line = format!("{time} ");
     for char in event.chars() {
-        if char.is_control() { line.extend(char.escape_default()) } else { line.push(char) }
+        if crate::escape::is_control(char) { line.extend(char.escape_default()) } else { line.push(char) }
     }
     if suppressed > 0 {
         line += &format!(" ({suppressed} more like this since the last one)");
@@ -255,7 +256,7 @@ mod tests {
 
     #[test]
     fn an_event_is_one_line_and_json_stays_json() {
-        assert_eq!(line(false, "T", "a\nb\x1b[2J é", 0), "T a\\nb\\u{1b}[2J é");
+        assert_eq!(line(false, "T", "a\nb\x1b[2J é\u{202e}", 0), "T a\\nb\\u{1b}[2J é\\u{202e}");
         assert_eq!(with_source("root", &line(false, "T", "a", 2)), "root: T a (2 more like this since the last one)");
         let json = with_source("root", &line(true, "T", r#"{"message":"a"}"#, 2));
         let expected = serde_json::json!({"source": "root", "timestamp": "T", "suppressed": 2, "message": "a"});

@@ -5,6 +5,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flexlog_cache::site::admin::Object;
+use flexlog_service::escape;
 use serde_json::{Value, json};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -13,28 +14,9 @@ pub(super) enum TextForm {
     UpdatesAndContent,
 }
 
-/// Control characters, line separators, and the characters that change the direction of text.
-fn is_unprintable(character: char) -> bool {
-    character.is_control()
-        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Equivalent JSON with more escapes. In compact JSON, such characters occur only within strings.
-pub(super) fn printable_json(json: &str) -> String {
-    let mut escaped = String::with_capacity(json.len());
-    for character in json.chars() {
-        if is_unprintable(character) {
-            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped
-}
-
 /// A name on one line, with JSON's escapes.
 pub(super) fn printable(name: &str) -> String {
-    printable_json(&name.replace('\\', "\\\\"))
+    escape::json(&name.replace('\\', "\\\\"))
 }
 
 fn types(object: &Object) -> Vec<&'static str> {
@@ -55,7 +37,7 @@ pub(super) fn summary(object: &Object) -> String {
 }
 
 pub(super) fn summary_json(object: &Object) -> String {
-    printable_json(&json!({ "name": object.name, "types": types(object), "bytes": object.bytes }).to_string())
+    escape::json(&json!({ "name": object.name, "types": types(object), "bytes": object.bytes }).to_string())
 }
 
 /// The name, and below it one line for each value, member, entry, item and shared type.
@@ -76,7 +58,7 @@ pub(super) fn readable(object: &Object) -> String {
             Err(why) => lines.push(format!("text (--json prints its updates; {why})")),
         }
     }
-    lines.iter().fold(printable(&object.name), |text, line| text + "\n  " + &printable_json(line))
+    lines.iter().fold(printable(&object.name), |text, line| text + "\n  " + &escape::json(line))
 }
 
 fn joined(items: impl Iterator<Item = String>) -> String {
@@ -103,7 +85,7 @@ pub(super) fn json(object: &Object, form: TextForm) -> String {
     if !object.text.is_empty() {
         fields.push(format!(r#""text":{}"#, text_json(object, form)));
     }
-    printable_json(&format!("{{{}}}", fields.join(",")))
+    escape::json(&format!("{{{}}}", fields.join(",")))
 }
 
 fn text_json(object: &Object, form: TextForm) -> Value {

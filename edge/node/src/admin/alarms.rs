@@ -4,7 +4,7 @@ use flexlog_edge::admin::{AdminCall, Entry};
 use flexlog_edge::limits::{ALARM_ATTEMPTS, KEYS, WRITE_BYTES};
 use serde_json::json;
 
-use super::{Target, archive, decode_reply, printable, timestamp, transfer};
+use super::{Target, archive, decode_reply, timestamp, transfer};
 use crate::net::{ExportPart, Selection, entry_bytes};
 use crate::{Result, say};
 
@@ -34,7 +34,7 @@ pub(super) async fn print(target: &Target, as_json: bool) -> Result {
             }
             let state = if has_failed { "has failed".to_owned() } else { format!("at {}", timestamp(time)) };
             let error = error.map(|error| format!(", {failures} failures: {}", error.trim_end())).unwrap_or_default();
-            say(printable(&format!("{name}: {function} {state}{error}")));
+            say(flexlog_service::escape::line(format!("{name}: {function} {state}{error}")));
         }
         Ok(())
     };

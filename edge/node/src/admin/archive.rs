@@ -183,7 +183,9 @@ impl<R: BufRead> Reader<R> {
         let line = self.line()?;
         let number = self.lines;
         let item = self.parse(&line, hash);
-        item.map_err(|why| format!("is damaged at line {number} ({}): export it again", super::printable(&why)))
+        item.map_err(|why| {
+            format!("is damaged at line {number} ({}): export it again", flexlog_service::escape::line(why))
+        })
     }
 
     /// `hash` is that of all earlier lines.

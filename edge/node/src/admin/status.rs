@@ -90,6 +90,6 @@ fn print_text(
         }
     }
     if let Some(problem) = problem {
-        say(format_args!("  problem: {}", problem.replace(char::is_control, " ")));
+        say(format_args!("  problem: {}", flexlog_service::escape::line(problem)));
     }
 }

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use flexlog_functions::{Ctx, Fun, Table};
-use flexlog_testkit::program;
+use flexlog_testkit::{program, until};
 use serde_json::{Value, json};
 
 use crate::handlers::mock::version_1;
@@ -54,6 +54,11 @@ async fn the_command_shows_and_repairs_calls() {
     assert_has(&served.command(&["cancel", &"0".repeat(32)], 1), &["there is no call"]);
     assert_has(&served.command(&["signal", &"0".repeat(32), "go"], 1), &["there is no call"]);
     assert_eq!(served.command(&["ls"], 0), "");
+
+    // A key cannot reverse the rest of its line.
+    served.begin("/account.add/a%E2%80%AEb", &[], "5");
+    until("the call is listed", || served.command(&["history"], 0).contains("account.add/a\\u{202e}b"));
+    assert_has(&served.command(&["history", "--json"], 0), &["a\\u202eb"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
