@@ -6,9 +6,7 @@ use clap::Args;
 use clap::error::ErrorKind;
 use flexlog_client::{Client, ClientBuilder, ColorError, ConnectError};
 use flexlog_functions::Worker;
-use flexlog_service::connect::{
-    CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, parse_addresses, wait_for_log,
-};
+use flexlog_service::connect::{CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, parse_addresses, wait_for_log};
 use flexlog_service::http::options::ListenerArgs;
 use flexlog_service::lifecycle;
 use flexlog_service::logging::LogArgs;

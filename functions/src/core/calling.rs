@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use super::context::Ctx;
 use super::engine::Engine;
-use super::json::value_hash;
+use super::json::{check_readable, value_hash};
 use super::limits::gates;
 use super::outside::{Cell, NotAppended};
 use super::record::{Answer, Entry, Event, Id, Init, Options, Pin, WorkerId, check_size, hash, preview, tags};
@@ -194,6 +194,7 @@ impl Engine {
             return Err(CallError::NoFunction(function.clone()));
         }
         let refuse = |why: String| Err(CallError::Input { function: function.clone(), why });
+        check_readable(input).or_else(refuse)?;
         let Some((_, handler)) = self.newest(function) else {
             let other = self.with_index(|index| index.newest(function));
             return other.map(|_| ()).ok_or_else(|| CallError::NoFunction(function.clone()));

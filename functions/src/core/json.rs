@@ -47,6 +47,44 @@ pub(crate) fn decode<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
         .map_err(|error| Error::Failed(format!("{json:.200} does not have the expected type: {error}")))
 }
 
+/// Refuses valid JSON that the parsers of common languages cannot read, so that its call could only get stuck.
+pub(crate) fn check_readable(json: &str) -> Result<(), String> {
+    const MAX_DEPTH: usize = 1000;
+    const MAX_DIGITS: usize = 4300;
+    if json.len() <= MAX_DEPTH {
+        return Ok(());
+    }
+    let (mut depth, mut digits) = (0_usize, 0);
+    let mut bytes = json.bytes();
+    while let Some(byte) = bytes.next() {
+        digits = if byte.is_ascii_digit() { digits + 1 } else { 0 };
+        match byte {
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth = depth.saturating_sub(1),
+            b'"' => skip_string(&mut bytes),
+            _ => {}
+        }
+        if depth > MAX_DEPTH {
+            return Err(format!("it is nested more than {MAX_DEPTH} levels deep: flatten it"));
+        }
+        if digits > MAX_DIGITS {
+            return Err(format!("it has a number of more than {MAX_DIGITS} digits: send that as a string"));
+        }
+    }
+    Ok(())
+}
+
+/// Consumes the rest of a string, with its closing quote.
+fn skip_string(bytes: &mut std::str::Bytes<'_>) {
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => return,
+            b'\\' => _ = bytes.next(),
+            _ => {}
+        }
+    }
+}
+
 /// A hash that ignores whitespace, escapes, the order of an object's members and the spelling of numbers. JSON that
 /// serde_json cannot read, such as very deep nesting, is hashed as text. Journals store these hashes.
 pub(crate) fn value_hash(json: &str) -> u64 {
@@ -140,6 +178,18 @@ mod tests {
     use std::collections::{BTreeMap, HashSet};
 
     use super::*;
+
+    #[test]
+    fn only_deep_nesting_and_long_numbers_are_unreadable() {
+        let deep = |depth| "[".repeat(depth) + &"]".repeat(depth);
+        let long = "9".repeat(4301);
+        let quoted = format!(r#"["\\", "\"{}{long}", {}]"#, deep(1001), &long[1..]);
+        for readable in [deep(1000), format!("[{}0]", "[],".repeat(2000)), quoted] {
+            assert_eq!(check_readable(&readable), Ok(()));
+        }
+        assert!(check_readable(&deep(1001)).unwrap_err().contains("1000 levels"));
+        assert!(check_readable(&format!(r#"{{"\\":-{long}}}"#)).unwrap_err().contains("4300 digits"));
+    }
 
     #[test]
     fn equal_values_have_one_hash() {

@@ -41,7 +41,9 @@ pub fn credential(name: &str) -> Result<Option<String>, String> {
 }
 
 fn refusal(name: &str) -> String {
-    format!("{name} is blank, and ignoring it could turn off TLS or authentication: give it a value, or unset the variable")
+    format!(
+        "{name} is blank, and ignoring it could turn off TLS or authentication: give it a value, or unset the variable"
+    )
 }
 
 /// Removes an option's variable if it is blank.

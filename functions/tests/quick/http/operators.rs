@@ -77,6 +77,9 @@ async fn the_command_serves_functions_behind_urls() {
     ]);
     let server = Server::run(command.arg(folder.path()));
     assert_eq!(ask(&server.address, "POST /echo/ann", &[], b"5"), Some((200, "[\"ann\",5]".to_owned())));
+    for unreadable in ["[".repeat(2000) + &"]".repeat(2000), "9".repeat(900_000)] {
+        assert_eq!(ask(&server.address, "POST /echo/ann", &[], unreadable.as_bytes()).unwrap().0, 400);
+    }
     assert_has(&ask(&server.address, "GET /_/calls", &[], b"").unwrap().1, &["at another address"]);
     assert_has(
         &crate::served::command(&server.address, &["signal", "echo/ann", "go"], &[], 1),

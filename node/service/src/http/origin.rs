@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn a_wildcard_matches_whole_labels() {
         assert!(is_match("*", "a.example") && is_match("*.shop.example", "eu.west.SHOP.example"));
-        for (pattern, name) in [("*.shop.example", "myshop.example"), ("*.shop.example", "a"), ("*example", "example")] {
+        for (pattern, name) in [("*.shop.example", "myshop.example"), ("*.shop.example", "a"), ("*example", "example")]
+        {
             assert!(!is_match(pattern, name), "{pattern} {name}");
         }
     }
