@@ -111,21 +111,13 @@ impl Log {
         }
     }
 
-    /// The first number of the oldest open transaction.
-    #[doc(hidden)]
-    pub async fn open_transaction(&self) -> Result<Option<SeqNum>, ReadError> {
-        if self.ask_marked_tail().await?.is_committed {
-            return Ok(None);
-        }
-        Ok(self.stable(None).await?.hold.map(|(_, number)| number))
-    }
-
-    /// The end of the color for this handle.
-    pub(crate) async fn visible_tail(&self, tail: Marked<SeqNum>) -> Result<SeqNum, ReadError> {
+    /// The end of the color for this handle, and whether an open transaction begins there.
+    pub(crate) async fn visible_tail(&self, tail: Marked<SeqNum>) -> Result<(SeqNum, bool), ReadError> {
         if tail.is_committed || !self.isolation().needs_commit() {
-            return Ok(tail.value);
+            return Ok((tail.value, false));
         }
-        Ok(Box::pin(self.stable(None)).await?.bound())
+        let stable = Box::pin(self.stable(None)).await?;
+        Ok((stable.bound(), stable.bound() < stable.end))
     }
 
     /// What this handle gets at the number of a record that was read.

@@ -237,6 +237,12 @@ impl Log {
     /// # Errors
     /// [`ReadError`].
     pub async fn tail(&self) -> Result<SeqNum, ReadError> {
+        Ok(self.tail_or_held().await?.0)
+    }
+
+    /// Like [`Log::tail`], and whether an open transaction begins there.
+    #[doc(hidden)]
+    pub async fn tail_or_held(&self) -> Result<(SeqNum, bool), ReadError> {
         self.visible_tail(self.ask_marked_tail().await?).await
     }
 

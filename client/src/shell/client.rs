@@ -213,6 +213,12 @@ impl Client {
     /// # Errors
     /// The [`ReadError`] of the first log that fails.
     pub async fn tails(&self, logs: &[Log]) -> Result<Vec<SeqNum>, ReadError> {
+        Ok(self.tails_or_held(logs).await?.into_iter().map(|(tail, _)| tail).collect())
+    }
+
+    /// Like [`Client::tails`], each with whether an open transaction begins there.
+    #[doc(hidden)]
+    pub async fn tails_or_held(&self, logs: &[Log]) -> Result<Vec<(SeqNum, bool)>, ReadError> {
         let (mut asked, mut tails) = (VecDeque::new(), Vec::with_capacity(logs.len()));
         let mut rest = logs.iter();
         loop {

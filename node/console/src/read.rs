@@ -118,15 +118,12 @@ impl Stream {
         Ok(Self { log, tagged, mode, has_position: Cell::new(false), label })
     }
 
-    /// Says so if a read has ended at `tail` because of an open transaction.
-    async fn note_if_held(&self, tail: SeqNum) -> Result<(), ReadError> {
-        if !self.mode.uncommitted && self.log.open_transaction().await? == Some(tail) {
-            let name = &self.label.name;
-            note(&format!(
-                "{name} has an open Kafka transaction from {tail} on: see `flexlog transaction list`, or add --uncommitted"
-            ));
-        }
-        Ok(())
+    /// Says that a read has ended at `tail` because of an open transaction.
+    fn note_held(&self, tail: SeqNum) {
+        let name = &self.label.name;
+        note(&format!(
+            "{name} has an open Kafka transaction from {tail} on: see `flexlog transaction list`, or add --uncommitted"
+        ));
     }
 
     /// The start of a read of all that is left. A tag's own trim point gets a note, since in the output of such a read
@@ -187,7 +184,7 @@ async fn read_command(args: ReadArgs) -> Result<(), Stop> {
     if let Some(number) = args.number {
         read_one(&stream, number, &mut output).await?;
     } else {
-        let tail = stream.log.tail().await?;
+        let (tail, is_held) = stream.log.tail_or_held().await?;
         args.start.check(&stream, tail).await?;
         stream.has_position.set(args.start.number().is_some_and(is_position));
         // A record requested by number may be about to arrive; all other reads end at the current tail.
@@ -197,7 +194,9 @@ async fn read_command(args: ReadArgs) -> Result<(), Stop> {
         };
         let span = Span { from, end: tail, limit: args.limit };
         table::print(&stream, span, args.to, &mut output).await?;
-        stream.note_if_held(tail).await?;
+        if is_held {
+            stream.note_held(tail);
+        }
     }
     output.flush()
 }

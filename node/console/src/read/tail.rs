@@ -136,7 +136,7 @@ async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
     let mut output = args.common.output().with_shape(shape);
     let logs: Vec<_> = streams.iter().map(|stream| stream.log.clone()).collect();
     let mut followed = Vec::new();
-    for (stream, tail) in streams.into_iter().zip(client.tails(&logs).await?) {
+    for (stream, (tail, is_held)) in streams.into_iter().zip(client.tails_or_held(&logs).await?) {
         let cursor = match &args.cursor {
             Some(name) => Some(stream.log.cursor(name).await?),
             None => None,
@@ -152,7 +152,9 @@ async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
             color.next = table::print(&color.stream, Span { from, end: tail, limit: None }, None, &mut output).await?;
         }
         output.flush()?;
-        color.stream.note_if_held(tail).await?;
+        if is_held {
+            color.stream.note_held(tail);
+        }
         color.save().await?;
     }
     follow(client, followed, &mut output).await
