@@ -50,7 +50,7 @@ function fileSource(file: string, warn: (message: string) => void): TokenSource 
   // Symbolic links stay unresolved: Kubernetes rotates a secret by replacing one.
   const path = (builtinModule("node:path") as Paths).resolve(file);
   let token = readToken(files, path);
-  if (!token) throw new TypeError(`the token file ${path} is empty: write a token into it, or unset FLEXLOG_TOKEN_FILE`);
+  if (!token) throw new TypeError(`${path} is empty: write a token into it, or unset FLEXLOG_TOKEN_FILE`);
   let hasWarned = false;
   return () => {
     // During a rotation the file may be missing, empty or incomplete.

@@ -1,5 +1,8 @@
 //! Tokens of a real cluster, and requests from pages of other origins.
 
+use std::io::Write as _;
+use std::net::TcpStream;
+
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine as _;
@@ -120,4 +123,27 @@ async fn a_page_of_another_origin_cannot_post_without_a_preflight() {
         assert_eq!(served.ask("POST /account.add/ann", headers, "1"), (200, json!(balance)));
     }
     assert_eq!(served.ask("GET /_/", &[site], "").0, 200, "a link from a dashboard works");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn among_a_programs_own_routes_those_of_the_worker_refuse_unknown_hosts() {
+    let folder = memory_folder();
+    let functions = Worker::local(folder.path()).on(ADD, add).start().await.unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let routes = functions.routes().route("/own", axum::routing::post(async || "own"));
+    let requests = tokio::task::spawn_blocking(move || {
+        for (path, host, status) in
+            [("account.add/ann", "localhost", 200), ("account.add/ann", "other.example", 403), ("own", "other.example", 200)]
+        {
+            let mut stream = TcpStream::connect(address).unwrap();
+            let head = format!("POST /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: 1\r\n");
+            stream.write_all(format!("{head}\r\n1").as_bytes()).unwrap();
+            assert_has(&std::io::read_to_string(stream).unwrap(), &[&format!("HTTP/1.1 {status}")]);
+        }
+    });
+    tokio::select! {
+        served = functions.serve_on(listener, routes) => panic!("the server has ended: {served:?}"),
+        answered = requests => answered.unwrap(),
+    }
 }
