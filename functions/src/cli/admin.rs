@@ -1,15 +1,13 @@
 //! The command's client of a worker's admin routes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use clap::Args;
-use flexlog_protocol::small_file::secret_path;
-use flexlog_service::connect::{CONNECT_TIMEOUT, parse_token};
+use flexlog_service::connect::{CONNECT_TIMEOUT, parse_token, read_token};
 use flexlog_service::http::client::{self, error_chain};
 use flexlog_service::variables;
-use flexlog_text::encoding::read_secret;
 use http_body_util::{BodyExt, Full};
 use serde_json::Value;
 
@@ -35,17 +33,10 @@ pub(crate) struct Admin {
     token_file: Option<PathBuf>,
 }
 
-fn read_token(file: &Path) -> Outcome<String> {
-    let token = read_secret(file).map_err(|error| error.to_string());
-    let token = token.and_then(|token| parse_token(&token).map_err(|_| "it is empty".to_owned()));
-    let advice = "Correct --token-file or FLEXLOG_TOKEN_FILE";
-    Ok(token.map_err(|why| format!("cannot read a token from {}: {why}. {advice}", secret_path(file)))?)
-}
-
 /// These variables are often set for the log, and `--worker` may name a server that must not see its token.
 fn token_from_environment() -> Outcome<Option<String>> {
     match (variables::credential("FLEXLOG_TOKEN_FILE"), variables::credential("FLEXLOG_TOKEN")) {
-        (Ok(Some(file)), _) => read_token(file.as_ref()).map(Some),
+        (Ok(Some(file)), _) => Ok(Some(read_token(file.as_ref())?)),
         (_, Ok(Some(token))) => Ok(Some(token)),
         (file, token) => Ok(file.and(token)?),
     }

@@ -133,9 +133,11 @@ async fn among_a_programs_own_routes_those_of_the_worker_refuse_unknown_hosts() 
     let address = listener.local_addr().unwrap();
     let routes = functions.routes().route("/own", axum::routing::post(async || "own"));
     let requests = tokio::task::spawn_blocking(move || {
-        for (path, host, status) in
-            [("account.add/ann", "localhost", 200), ("account.add/ann", "other.example", 403), ("own", "other.example", 200)]
-        {
+        for (path, host, status) in [
+            ("account.add/ann", "localhost", 200),
+            ("account.add/ann", "other.example", 403),
+            ("own", "other.example", 200),
+        ] {
             let mut stream = TcpStream::connect(address).unwrap();
             let head = format!("POST /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: 1\r\n");
             stream.write_all(format!("{head}\r\n1").as_bytes()).unwrap();

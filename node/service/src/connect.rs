@@ -2,13 +2,14 @@
 
 use std::fmt::Display;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 #[cfg(feature = "quic")]
 use flexlog_client::{Authority, Credentials};
 use flexlog_client::{Client, ClientBuilder};
+use flexlog_protocol::small_file::secret_path;
 use flexlog_text::encoding::read_secret;
 
 /// The usual time limit for one connection attempt.
@@ -120,12 +121,7 @@ impl CredentialArgs {
     fn token(&self, in_environment: Option<&str>) -> io::Result<Option<String>> {
         let is_argument = self.token.is_some() && self.token.as_deref() != in_environment;
         let Some(file) = self.token_file.as_ref().filter(|_| !is_argument) else { return Ok(self.token.clone()) };
-        let failed = |why: &str| {
-            let file = flexlog_protocol::small_file::secret_path(file);
-            io::Error::other(format!("cannot read a token from {file}: {why}. Correct --token-file or its variable"))
-        };
-        let text = read_secret(file).map_err(|error| failed(&error.to_string()))?;
-        parse_token(&text).map(Some).map_err(|_| failed("it is empty"))
+        read_token(file).map(Some)
     }
 
     #[cfg(feature = "quic")]
@@ -133,6 +129,19 @@ impl CredentialArgs {
         let Some(folder) = &self.cluster_certs else { return Ok(None) };
         Credentials::load(&std::path::absolute(folder)?, &self.cert_name).map(Some).map_err(io::Error::other)
     }
+}
+
+/// Reads the file that `--token-file` names.
+///
+/// # Errors
+/// The file is unreadable or empty.
+pub fn read_token(file: &Path) -> io::Result<String> {
+    let failed = |why: &str| {
+        let name = secret_path(file);
+        io::Error::other(format!("cannot read a token from {name}: {why}. Correct --token-file or FLEXLOG_TOKEN_FILE"))
+    };
+    let text = read_secret(file).map_err(|error| failed(&error.to_string()))?;
+    parse_token(&text).map_err(|_| failed("it is empty"))
 }
 
 /// Checks a comma-separated list of `HOST:PORT`, `HOST` or `HOST:PORT/SERVER`, as the client accepts it.

@@ -91,14 +91,16 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    pub fn new(options: Options) -> Result<Self, String> {
+    pub fn new(mut options: Options) -> Result<Self, String> {
+        if options.mode.is_none()
+            && let Some(mode) = env::var_os("PGSSLMODE")
+        {
+            options.mode = Some(mode.to_string_lossy().parse().map_err(|why| format!("PGSSLMODE has an {why}"))?);
+        }
         let files =
             if options.mode == Some(Mode::Disable) { options.clone() } else { options.clone().with_default_files()? };
         let trusts_system = files.root_certificates.as_deref() == Some(Path::new(SYSTEM));
         let mode = options.mode.unwrap_or(if trusts_system { Mode::VerifyFull } else { Mode::Prefer });
-        if options.mode.is_none() && env::var_os("PGSSLMODE").is_some() {
-            tracing::warn!("PGSSLMODE is ignored: put sslmode into the store's connection string");
-        }
         if trusts_system && mode != Mode::VerifyFull {
             return Err(
                 "sslrootcert=system needs sslmode=verify-full, since anyone can get a public certificate".into()
