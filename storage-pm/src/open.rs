@@ -21,6 +21,7 @@ use flexlog_protocol::{ClusterId, ReplicaId, StoreId, UnknownVersion, limits};
 use rustix::fs::{FlockOperation, flock};
 use uuid::Uuid;
 
+use crate::device::bad_blocks::read_around;
 use crate::device::dax::{Devdax, is_dax_folder};
 use crate::device::{AREA, AnyDevice, DeviceKind, FileDevice, Mapping, MmapDevice, device_for, open_pmem2};
 use crate::journal::Journal;
@@ -641,16 +642,21 @@ fn fence_now<D: Device>(device: &mut D) -> io::Result<()> {
 
 pub(crate) fn find_superblock<D: Device>(device: &D) -> io::Result<superblock::Found> {
     let mut copies = [[0; superblock::BYTES]; 2];
+    let mut unreadable = 0;
     for (index, copy) in copies.iter_mut().enumerate() {
         let at = index as u64 * superblock::STRIDE;
         let len = copy.len().min(device.len().saturating_sub(at) as usize);
-        device.read(at.min(device.len()), &mut copy[..len])?;
+        // The opening writes both copies, which replaces a bad block.
+        unreadable += read_around(at.min(device.len()), &mut copy[..len], |at, into| device.read(at, into))?.len();
     }
     let mut rest = Ok(true);
     let found = Superblock::find([&copies[0], &copies[1]], || {
         rest = is_zero_from(device, HEAD_BYTES);
         matches!(rest, Ok(true))
     });
+    if unreadable > 0 && !matches!(found, superblock::Found::Superblock(_)) {
+        return Err(rustix::io::Errno::IO.into());
+    }
     rest.map(|_| found)
 }
 

@@ -61,7 +61,8 @@ impl Devdax {
 }
 
 /// The guarantee of the NVDIMM region that has the device at this path in sysfs; `None` if it is in no such region.
-/// RAM that `memmap=` reserves is on an NVDIMM bus too, but has no persistence domain. Old firmware reports none either.
+/// RAM that `memmap=` reserves is on an NVDIMM bus too, but has no persistence domain. Old firmware reports none
+/// either.
 fn guarantee_of_region(sysfs: &Path) -> Option<&'static str> {
     let is_bus = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"ndbus"));
     let region = sysfs.ancestors().find(|path| path.parent().is_some_and(is_bus))?;

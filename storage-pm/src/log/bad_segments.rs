@@ -3,8 +3,8 @@
 //! The block may have held the heads of entries, without which the store cannot open. So the log leaves such a segment,
 //! and the store frees it as early as it can. The device then clears the block; if it cannot, the segment is retired.
 //!
-//! Nothing of this is stored. After a restart, a device that cannot clear its bad blocks finds them again, and any other
-//! clears them when they are written.
+//! Nothing of this is stored. After a restart, a device that cannot clear its bad blocks finds them again, and any
+//! other clears them when they are written.
 
 use flexlog_protocol::media::{Device, StoreError};
 use tracing::warn;

@@ -132,6 +132,8 @@ fn a_file_with_an_unreadable_block_is_replaced_after_the_repair() {
     assert!(!pass(&mut log).is_empty());
     log.add(log.records.clone());
     log.reopen();
+    // The image of a crash has no bad blocks.
+    log.folder.poison(&block.file, block.body.start);
     pass(&mut log);
     assert!(!log.folder.list().unwrap().contains(&block.file));
     log.check(&[]).unwrap();
