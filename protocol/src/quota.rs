@@ -12,6 +12,32 @@ pub const INDEXED_DIGEST_PREFIX: &str = "idempotency-key:+";
 /// The prefix of the tags of idempotent Kafka producers.
 pub const PRODUCER_PREFIX: &str = "idempotency-key:kafka:";
 
+/// The tag whose trim point says up to which number a color's idempotency keys have expired. No record has it.
+pub const EXPIRED_KEYS_TAG: &str = KEY_PREFIX;
+
+/// Whether a tag is an idempotency key or its digest, and so holds a record only until it has expired.
+#[must_use]
+pub fn is_idempotency_key(tag: &[u8]) -> bool {
+    tag.starts_with(KEY_PREFIX.as_bytes()) && !tag.starts_with(PRODUCER_PREFIX.as_bytes())
+}
+
+/// Whether trims by tag have removed a record with these tags: it is trimmed under one of them, and each other one is
+/// trimmed too or is an expired key. `is_trimmed` says whether a tag's trim point covers the record.
+pub fn is_removed_by_tags<'a>(tags: impl IntoIterator<Item = &'a [u8]>, is_trimmed: impl Fn(&[u8]) -> bool) -> bool {
+    let mut has_trimmed = false;
+    let mut has_key = false;
+    for tag in tags {
+        if is_trimmed(tag) {
+            has_trimmed = true;
+        } else if is_idempotency_key(tag) {
+            has_key = true;
+        } else {
+            return false;
+        }
+    }
+    has_trimmed && (!has_key || is_trimmed(EXPIRED_KEYS_TAG.as_bytes()))
+}
+
 /// Separates a producer's tag from the state in a *state tag*. A producer has a slot for one of those: it passes to the
 /// next, and ends with the slot of the producer's own tag. So the state outlives the record that brought it.
 pub const STATE_SEPARATOR: u8 = b'/';

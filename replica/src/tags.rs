@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use flexlog_protocol::journal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::quota::{
-    INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX, PRODUCER_PREFIX, STATE_SEPARATOR, producer_of_state,
+    INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX, PRODUCER_PREFIX, STATE_SEPARATOR, is_removed_by_tags, producer_of_state,
 };
 use flexlog_protocol::tag_map::TagId;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
@@ -470,10 +470,10 @@ impl Tags {
         points.filter_map(|(tag, point)| Some((to_tag(tag)?, point)))
     }
 
-    /// Whether a record has tags, and is trimmed under all of them.
+    /// Whether trims by tag have removed a record.
     pub(crate) fn is_removed(&self, color: Color, number: SeqNum, record: &Record) -> bool {
-        let is_trimmed = |tag| self.trim_point(color, tag).is_some_and(|point| number <= point);
-        !record.tags().is_empty() && record.tags().iter().all(is_trimmed)
+        let is_trimmed = |tag: &[u8]| self.of(color).and_then(|tags| tags.trim_point(tag)) >= Some(number);
+        is_removed_by_tags(record.tags().iter().map(|tag| &tag.as_bytes()[..]), is_trimmed)
     }
 
     /// The trim points of tags, in no particular order.
@@ -742,6 +742,21 @@ mod tests {
         let other = Assign { color: Color(8), ..run };
         assert_eq!(parts(&other, &hidden_appends), [(n(10), 10, None)], "another color may have the same numbers");
         assert_eq!(parts(&run, &BTreeMap::new()), [(n(10), 10, None)]);
+    }
+
+    #[test]
+    fn an_expired_key_holds_no_record_and_removes_none_by_itself() {
+        let mut tags = Tags::default();
+        tags.raise_trim(COLOR, &tag("a"), n(5));
+        tags.raise_trim(COLOR, &tag(KEY_PREFIX), n(3));
+        let is_removed = |number, names: &[&'static str]| {
+            let record = Record::with_tags("", names.iter().map(|name| tag(name)).collect()).unwrap();
+            tags.is_removed(COLOR, n(number), &record)
+        };
+        assert!(is_removed(3, &["a", "idempotency-key:1", "idempotency-key:=digest"]));
+        assert!(!is_removed(4, &["a", "idempotency-key:1"]));
+        assert!(!is_removed(3, &["idempotency-key:1"]) && !is_removed(3, &["a", "b", "idempotency-key:1"]));
+        assert!(!is_removed(3, &["a", "idempotency-key:kafka:1"]));
     }
 
     #[test]

@@ -4,7 +4,9 @@
 //! compared by their bytes, so a lookup has no false positives.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
+use flexlog_protocol::quota::{EXPIRED_KEYS_TAG, is_idempotency_key};
 use flexlog_protocol::tag_map::{TagId, TagMap};
 use flexlog_protocol::{SeqNum, Tag};
 
@@ -85,6 +87,10 @@ pub(crate) struct TagIndex {
     postings: BTreeSet<(SeqNum, TagId)>,
     /// Numbers up to here are hidden until they are forgotten.
     trimmed: Option<SeqNum>,
+    /// The records that were trimmed under a tag, and have only idempotency keys left.
+    held_by_keys: BTreeSet<SeqNum>,
+    /// The trim point of [`EXPIRED_KEYS_TAG`].
+    keys_expired: Option<SeqNum>,
 }
 
 impl TagIndex {
@@ -128,6 +134,7 @@ impl TagIndex {
         if self.postings.first().is_none_or(|(first, _)| number < *first) {
             return 0;
         }
+        self.held_by_keys.remove(&number);
         let ids: Vec<TagId> = self.ids_of(number).collect();
         for &id in &ids {
             self.postings.remove(&(number, id));
@@ -150,24 +157,41 @@ impl TagIndex {
                 return false;
             };
             self.postings.pop_first();
+            self.held_by_keys.remove(&number);
             self.unlist(number, id);
         }
         true
     }
 
-    /// Forgets the numbers up to and including `upto` under this tag. Returns those that have no other tag.
+    /// Forgets the numbers up to and including `upto` under this tag. Returns those that this removes, by the rule of
+    /// [`is_removed_by_tags`](flexlog_protocol::quota::is_removed_by_tags).
     pub(crate) fn trim_tag(&mut self, tag: &Tag, upto: SeqNum) -> Vec<SeqNum> {
+        if tag.as_bytes() == EXPIRED_KEYS_TAG.as_bytes() {
+            self.keys_expired = self.keys_expired.max(Some(upto));
+            return self.held_by_keys.extract_if(..=upto, |_| true).collect();
+        }
         let mut removed = Vec::new();
         let Some(id) = self.tags.find(tag) else { return removed };
         let first = |tags: &TagMap<Numbers>| tags.get(id)?.at(0);
         while let Some(number) = first(&self.tags).filter(|number| *number <= upto) {
             self.postings.remove(&(number, id));
             self.unlist(number, id);
-            if self.ids_of(number).next().is_none() {
+            if !self.tags_of(number).all(|other| is_idempotency_key(other.as_bytes())) {
+                continue;
+            }
+            if Some(number) <= self.keys_expired || self.ids_of(number).next().is_none() {
+                self.held_by_keys.remove(&number);
                 removed.push(number);
+            } else {
+                self.held_by_keys.insert(number);
             }
         }
         removed
+    }
+
+    /// The first record among `numbers` that the expiry of its keys would remove.
+    pub(crate) fn first_held_by_keys(&self, numbers: RangeInclusive<SeqNum>) -> Option<SeqNum> {
+        self.held_by_keys.range(numbers).next().copied()
     }
 
     /// The numbers of a tag from `from` on, up to but not including `upto`, ascending.
@@ -220,6 +244,23 @@ mod tests {
         assert_eq!(tagged.trim_tag(&tag(1), n(9)), [n(1)]);
         assert_eq!(tagged.trim_tag(&tag(7), n(9)), []);
         assert_eq!(tagged.range(&tag(0), n(0), n(9)).collect::<Vec<_>>(), [n(3)]);
+    }
+
+    #[test]
+    fn an_expired_key_holds_no_record_whichever_comes_first() {
+        let [key, expired] = ["idempotency-key:1", EXPIRED_KEYS_TAG].map(|name| Tag::new(name).unwrap());
+        for order in [[&tag(0), &expired], [&expired, &tag(0)]] {
+            let mut tagged = TagIndex::default();
+            for number in 1..=4 {
+                tagged.insert(n(number), &key);
+            }
+            for (number, name) in [(1, 0), (2, 0), (2, 1), (4, 0)] {
+                tagged.insert(n(number), &tag(name));
+            }
+            let removed = order.map(|tag| tagged.trim_tag(tag, if *tag == expired { n(3) } else { n(4) }));
+            assert_eq!(removed, [vec![], vec![n(1)]]);
+            assert_eq!(tagged.first_held_by_keys(n(0)..=n(9)), Some(n(4)));
+        }
     }
 
     #[test]

@@ -10,8 +10,9 @@ use flexlog_client::Failure;
 use flexlog_protocol::api::Answer;
 use flexlog_protocol::holes::{Compacted, NumberSet, PackedHoles, counted};
 use flexlog_protocol::peer::Range;
+use flexlog_protocol::quota::is_removed_by_tags;
 use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, Phase, Scope};
-use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Token};
+use flexlog_protocol::{Color, Record, SeqNum, ShardId, Token};
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -184,11 +185,11 @@ pub(crate) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Sen
 /// The image of a compacted color lists no holes; a [`Reader`] leaves them out.
 #[must_use]
 pub fn shows(image: &ColorImage, number: SeqNum, record: &Record) -> bool {
-    let is_trimmed = |tag: &Tag| {
-        let found = image.tags.binary_search_by(|state| state.tag.cmp(tag));
+    let is_trimmed = |tag: &[u8]| {
+        let found = image.tags.binary_search_by(|state| state.tag.as_bytes()[..].cmp(tag));
         found.is_ok_and(|at| Some(number) <= image.tags[at].trim)
     };
-    let is_gone = !record.tags().is_empty() && record.tags().iter().all(is_trimmed);
+    let is_gone = is_removed_by_tags(record.tags().iter().map(|tag| &tag.as_bytes()[..]), is_trimmed);
     Some(number) > image.trim && !is_gone && range_of(&image.holes, |range| *range, number).is_none()
 }
 

@@ -56,6 +56,16 @@ impl Replica {
         self.state.tags.slots(color, from, upto)
     }
 
+    /// The numbers whose records may be trimmed by tag and held only by released keys: those above the first, if any,
+    /// up to the second. `expired_keys` is [`EXPIRED_KEYS_TAG`](flexlog_protocol::quota::EXPIRED_KEYS_TAG).
+    #[must_use]
+    pub fn held_by_released_keys(&self, color: Color, expired_keys: &Tag) -> Option<(Option<SeqNum>, SeqNum)> {
+        let tags = &self.state.tags;
+        let upto = tags.may_lack_upto(color).min(tags.released_upto(color))?;
+        let done = tags.trim_point(color, expired_keys).max(self.trim_point(color));
+        (done < Some(upto)).then_some((done, upto))
+    }
+
     /// The colors from `from` on that have tags, each with its lowest tag that has this prefix.
     pub fn lowest_tags(&self, from: Color, prefix: &str) -> impl Iterator<Item = (Color, Option<(Tag, SeqNum)>)> {
         let tags = &self.state.tags;

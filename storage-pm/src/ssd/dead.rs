@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use flexlog_protocol::holes::{NumberSet, Probe};
+use flexlog_protocol::quota::is_removed_by_tags;
 use flexlog_protocol::{Color, SeqNum, Tag};
 use rustc_hash::FxHashMap;
 
@@ -126,11 +127,11 @@ impl Dead {
         flags
     }
 
-    /// Whether a record has tags, and is trimmed under all of them.
+    /// Whether trims by tag have removed a record.
     pub(super) fn is_trimmed_by_tags(&self, (color, number): Key, encoded: &[u8]) -> bool {
         let Some(removed) = self.removed.get(&color) else { return false };
         let is_trimmed = |tag: &[u8]| removed.tags.get(tag).is_some_and(|point| number <= *point);
-        Sums::of(encoded).is_some_and(|(sums, mut tags)| sums.tagged > 0 && tags.all(is_trimmed))
+        Sums::of(encoded).is_some_and(|(_, tags)| is_removed_by_tags(tags, is_trimmed))
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 use flexlog_protocol::SeqNum;
 use flexlog_protocol::api::Tally;
 use flexlog_protocol::media::Device;
+use flexlog_protocol::quota::EXPIRED_KEYS_TAG;
 use flexlog_protocol::summary::{Hidden, Summarizing, Summary, SummaryQuery, Totals, Wanted};
 
 use super::ReplicaStore;
@@ -84,5 +85,7 @@ fn first_suspect(index: &ColorIndex, hidden: &Hidden, start: SeqNum) -> SeqNum {
     let void = hidden.holes.iter().find_map(|hole| index.first(start.max(hole.start), hole.end));
     let tags = hidden.tags.iter().filter(|(_, point)| start <= *point);
     let trimmed = tags.filter_map(|(tag, point)| index.range_tagged(tag, start, point.above()).next());
-    trimmed.chain(void).map(|(number, _)| number).min().unwrap_or(SeqNum::MAX)
+    let expired = hidden.tags.iter().find(|(tag, point)| start <= *point && tag.as_bytes() == EXPIRED_KEYS_TAG.as_bytes());
+    let held = expired.and_then(|(_, point)| index.tagged()?.first_held_by_keys(start..=*point));
+    trimmed.chain(void).map(|(number, _)| number).chain(held).min().unwrap_or(SeqNum::MAX)
 }

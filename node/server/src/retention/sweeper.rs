@@ -8,6 +8,9 @@
 //! | a producer | released | it has been idle for a day, while slots are short |
 //! | either | released | its color is compacted, and it is a day old and has no lifetime: it pins a record there |
 //!
+//! A released key must not hold a record whose other tags are trimmed. So in a color with trimmed tags,
+//! [`EXPIRED_KEYS_TAG`] is trimmed up to a number below which no key has a slot.
+//!
 //! It has no persistent state: after a restart it scans each color with keys once, and then whenever its trim point has
 //! moved or its tags may have expired. Colors take turns. Ages come from the time index, which errs towards keeping.
 
@@ -17,7 +20,7 @@ use std::num::NonZeroU64;
 
 use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Request, RequestId};
-use flexlog_protocol::quota::{INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX};
+use flexlog_protocol::quota::{EXPIRED_KEYS_TAG, INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag};
 use flexlog_replica::Replica;
@@ -40,6 +43,8 @@ const PRODUCER_IDLE_SECS: u64 = 86_400;
 const PRODUCER_RETRY_SECS: u64 = 900;
 /// All colors with keys or producers are scanned in one of this many plans.
 const SCAN_ALL_EVERY: u64 = 600;
+/// The cluster's level from which all members know [`EXPIRED_KEYS_TAG`].
+const EXPIRED_KEYS_LEVEL: u32 = 5;
 /// The lowest tag above those of all producers.
 const AFTER_PRODUCERS: &str = "idempotency-key:kafka;";
 
@@ -91,6 +96,8 @@ pub(crate) struct Sweeper {
     plans: u64,
     /// Whether slots are short, as of the last plan.
     is_short: bool,
+    /// The cluster's level.
+    pub(crate) level: u32,
     unanswered: usize,
 }
 
@@ -124,10 +131,9 @@ impl Sweeper {
         self.is_short = member.tag_fill_percent() >= SHORT_PERCENT;
         let mut expiring = FxHashSet::default();
         if self.is_short || self.plans.is_multiple_of(SCAN_ALL_EVERY) {
-            expiring.extend(member.keyed_colors());
-        } else {
-            expiring.extend(self.lifetimes.keys().copied());
+            expiring.extend(member.keyed_colors().chain(self.compacted.iter().copied()));
         }
+        expiring.extend(self.lifetimes.keys().copied());
         self.plans += 1;
         for color in &self.scans {
             expiring.remove(color);
@@ -164,6 +170,19 @@ impl Sweeper {
         }
     }
 
+    /// The trim that lets the released keys of `color` hold no more records, if one is due. The keys up to `expired`
+    /// have no slots.
+    fn trim_of_expired_keys(&self, member: &Replica, color: Color, expired: Option<SeqNum>) -> Option<Note> {
+        if self.level < EXPIRED_KEYS_LEVEL {
+            return None;
+        }
+        let tag = Tag::new(EXPIRED_KEYS_TAG).ok()?;
+        let (done, held) = member.held_by_released_keys(color, &tag)?;
+        let live = Reason::ExpiredKey.select(|from| member.idle_tags(color, from.as_bytes(), held), held, 1);
+        let upto = if live.is_empty() { held } else { expired?.min(held) };
+        (done < Some(upto)).then_some(Note::TrimTag { color, tag, upto, forget: false })
+    }
+
     /// Frees the next batch of tags, once the previous batch is answered. `older_than` gives a number up to which a
     /// color's records have at least an age in seconds.
     pub(super) fn sweep(&mut self, engine: &mut Engine, mut older_than: impl FnMut(Color, u64) -> Option<SeqNum>) {
@@ -179,6 +198,7 @@ impl Sweeper {
             let select = |reason: Reason, upto, limit| {
                 reason.select(|from| member.idle_tags(color, from.as_bytes(), upto), upto, limit)
             };
+            let selected_before = selected;
             for reason in [Reason::Trimmed, Reason::TrimmedProducer, Reason::ExpiredKey, Reason::IdleProducer] {
                 let upto = match reason {
                     Reason::Trimmed => member.trim_point(color),
@@ -204,6 +224,13 @@ impl Sweeper {
                 // A scan ends when it finds nothing.
                 self.scans.push_back(color);
                 break;
+            }
+            if selected == selected_before {
+                let expired = self.max_age(color, Reason::ExpiredKey).and_then(|age| older_than(color, age));
+                if let Some(note) = self.trim_of_expired_keys(member, color, expired) {
+                    requests.push(Request::Note { id: ID, shard, note });
+                    selected += 1;
+                }
             }
             if selected == MAX_TAGS || releases == MAX_RELEASES {
                 break;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flexlog_client::{Client, Log, Record, SeqNum, Tag};
+use flexlog_client::{Client, Log, ReadOutcome, Record, SeqNum, Tag};
 use flexlog_server::embedded::up;
 use flexlog_server::options::Options;
 use flexlog_testkit::wait::eventually;
@@ -75,6 +75,38 @@ async fn only_the_keys_of_a_color_with_a_lifetime_expire() {
     eventually("the keys are released", async || log.tags_in_use().await.unwrap() <= 22).await;
     assert_eq!(log.tags_in_use().await.unwrap(), 22);
     assert!(log.tag(keys[0].clone()).last().await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn an_expired_key_holds_no_record_whichever_of_trim_and_expiry_comes_first() {
+    let folder = memory_folder();
+    let options = Options { sample_every: Duration::from_millis(50), ..Options::new(folder.path()) };
+    let cluster = up::builder(options).start().unwrap();
+    let client = Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
+    let [ann, bob] = ["ann", "bob"].map(|name| Tag::new(name).unwrap());
+    for is_trimmed_first in [true, false] {
+        let log = client.color(&format!("carts-{is_trimmed_first}")).await.unwrap();
+        let mut numbers = Vec::new();
+        for (key, own) in tags("idempotency-key:", 4).into_iter().zip([None, Some(&bob), Some(&ann), Some(&ann)]) {
+            let record = Record::with_tags("x", own.cloned().into_iter().chain([key]).collect()).unwrap();
+            numbers.push(log.submit_batch(vec![record]).await.unwrap().await.unwrap());
+        }
+        let count = async || log.stats().await.unwrap().count;
+        if is_trimmed_first {
+            log.tag(ann.clone()).trim(numbers[3]).await.unwrap();
+            assert_eq!(count().await, 4, "a retry needs its records");
+        }
+        log.set_key_lifetime(Some(Duration::from_secs(1))).await.unwrap();
+        if !is_trimmed_first {
+            let last_key = tags("idempotency-key:", 4).remove(3);
+            eventually("the keys expire", async || log.has_tag_slot(last_key.clone()).await == Some(false)).await;
+            log.tag(ann.clone()).trim(numbers[3]).await.unwrap();
+        }
+        eventually("the trimmed records go", async || count().await == 2).await;
+        for (nth, number) in numbers.into_iter().enumerate() {
+            assert_eq!(matches!(log.read(number).await.unwrap(), ReadOutcome::Record(_)), nth < 2);
+        }
+    }
 }
 
 #[test]

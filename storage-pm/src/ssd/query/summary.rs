@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use flexlog_protocol::api::Tally;
+use flexlog_protocol::quota::is_removed_by_tags;
 use flexlog_protocol::summary::{Hidden, Summary, SummaryQuery, Totals, Wanted};
 use flexlog_protocol::{Color, SeqNum, UnixNanos};
 
@@ -226,10 +227,10 @@ impl<'a> Adder<'a> {
         let block = file.block(row).map_err(|_| numbers.clone())?;
         for slot in block.slots_in((self.color, numbers.start)..(self.color, numbers.end)) {
             let parsed = block.intact(slot).and_then(|(_, encoded)| Sums::of(encoded));
-            let (sums, mut tags) = parsed.ok_or_else(|| numbers.clone())?;
+            let (sums, tags) = parsed.ok_or_else(|| numbers.clone())?;
             let number = slot.keys.start.1;
             let is_trimmed = |tag: &[u8]| self.trim_points.get(tag).is_some_and(|point| number <= *point);
-            let is_removed = sums.tagged > 0 && tags.all(is_trimmed);
+            let is_removed = is_removed_by_tags(tags, is_trimmed);
             if !is_removed && self.first_hole_in(&(number..number.above())).is_none() {
                 self.add(number, number, &sums);
             }
