@@ -17,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use flexlog_protocol::journal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::quota::{
-    INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX, PRODUCER_PREFIX, STATE_SEPARATOR, is_removed_by_tags, producer_of_state,
+    INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX, PRODUCER_PREFIX, STATE_SEPARATOR, is_removed_by_tags,
+    producer_of_state,
 };
 use flexlog_protocol::tag_map::TagId;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};

@@ -11,6 +11,7 @@
 //! | C2 | a key's last tombstone goes only the delete retention after all its earlier records, and is announced first |
 //! | C3 | records without a key other than abort markers, younger ones than the minimum lag, pinned ones and the color's last one stay |
 //! | C4 | the records of a topic's newest [`Segment`] stay, and replace no others |
+//! | C5 | a bound on size applies only to records that a pass has [`Compacted`] |
 //!
 //! The reason for a removal stays true, so removals may arrive late or twice, and two cleaners need no lock. A round
 //! reads all that it relies on. So a [`Progress`] that is lost or wrong can change timing, but cannot revive a key.
@@ -25,13 +26,14 @@ use std::mem;
 use std::ops::Range;
 
 use flexlog_planted::planted_bug;
+use flexlog_protocol::api::Tally;
 use flexlog_protocol::transaction::Note;
 use flexlog_protocol::{Compaction, Record, SeqNum};
 
 pub use self::keys::MAX_KEYS;
 use self::keys::{Earlier, Keys};
 use self::progress::Pass;
-pub use self::progress::Progress;
+pub use self::progress::{Compacted, Progress};
 pub use self::segment::Segment;
 
 /// The most ranges, and the most records, in one removal.
@@ -46,7 +48,7 @@ pub struct Observation {
     /// The tag slots that it occupies. If they become fewer, pinned records may have become free.
     pub tag_slots: u64,
     pub segment: Segment,
-    /// Its bound on size, which obsolete records count against.
+    /// Its bound on size.
     pub max_bytes: Option<u64>,
     /// Milliseconds on a clock that never goes back, read after `end`.
     pub now: u64,
@@ -197,6 +199,11 @@ impl Turn {
         self.is_reading
     }
 
+    /// Notes that the record of the last call stays only for some time, so that no bound on size counts it.
+    pub fn defer(&mut self, number: SeqNum, record: &Record) {
+        self.pass.deferred_bytes += Tally::of(number, record).bytes;
+    }
+
     fn sweep(&mut self, number: SeqNum, record: &Record, is_pinned: impl FnOnce() -> bool) {
         let is_removed = self.decide(number, record, is_pinned);
         if is_removed {
@@ -251,6 +258,7 @@ impl Turn {
         }
         if !is_expired || earlier == Earlier::Removed {
             self.pass.first_tombstone.get_or_insert(number.to_raw());
+            self.defer(number, record);
             return false;
         }
         self.horizon = Some(number.above());

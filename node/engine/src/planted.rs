@@ -14,4 +14,6 @@ pub(crate) enum Bug {
     HorizonIsNotAnnounced,
     /// The cleaner compacts a topic's newest segment.
     SegmentIsNotSpared,
+    /// A bound on size counts records that no pass has seen.
+    BoundDoesNotWait,
 }

@@ -267,12 +267,16 @@ pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
     }
     precondition::forbid_change(&call)?;
     let client = &call.caller.reader.client;
+    // A bound on size must never act without the compaction, so that begins first and ends last.
+    if let PolicyChange::Replace(Some(given)) = &settings.compaction {
+        let info = client.color_info(call.color()).await?;
+        let labels = client.labels_of(&info.name, info.color).await?;
+        client.log(&info)?.set_compaction(Some(&given.policy(&labels))).await?;
+    }
     let info = client.set_retention(call.color(), settings.retention()).await?;
     client.log(&info)?.change_key_lifetime(settings.key_lifetime_secs).await?;
-    if let PolicyChange::Replace(given) = &settings.compaction {
-        let labels = client.labels_of(&info.name, info.color).await?;
-        let policy = given.as_ref().map(|it| it.policy(&labels));
-        client.log(&info)?.set_compaction(policy.as_ref()).await?;
+    if let PolicyChange::Replace(None) = settings.compaction {
+        client.log(&info)?.set_compaction(None).await?;
     }
     call.answer(&with_labels(client, &info).await?)
 }

@@ -3,7 +3,8 @@
 //! For each color with a limit, [`Planner`] keeps a few [`Sample`]s: a time, and the last settled number at that time.
 //! A record at or below a sample's number was appended no later than the sample, so all such records can be trimmed
 //! once the sample is too old. Nothing is stored per record, and nothing for a color without limits. A limit of bytes
-//! applies to the bytes in the color's statistics, which [`counts`] gets from the replica.
+//! applies to the bytes in the color's statistics, which [`counts`] gets from the replica. In a compacted color it
+//! applies only to the records that a pass has seen.
 //!
 //! It is pure: time and numbers are inputs. It relies on nothing for safety, and promises to err on one side. A
 //! record is trimmed late, by a little more than a 64th of the limit, and never early:

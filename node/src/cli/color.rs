@@ -243,10 +243,17 @@ async fn set(args: SetArgs) -> Result<(), Stop> {
     args.bounds.check(&args.color)?;
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
+    // A bound on size must never act without the compaction, so that begins first and ends last.
+    if args.compaction.is_enabled() {
+        let log = suggest::if_missing(&client, &args.color, client.existing_color(&args.color).await).await?;
+        args.compaction.apply(&log).await?;
+    }
     let changed = client.set_retention(&args.color, args.bounds.change()).await;
     let info = suggest::if_missing(&client, &args.color, changed).await?;
     client.log(&info)?.change_key_lifetime(args.bounds.key_lifetime.unwrap_or_default()).await?;
-    args.compaction.apply(&client.log(&info)?).await?;
+    if !args.compaction.is_enabled() {
+        args.compaction.apply(&client.log(&info)?).await?;
+    }
     print(&args.common, &info, &client.labels_of(&info.name, info.color).await?)
 }
 

@@ -180,6 +180,26 @@ fn options_for_keys_skip_blank_lines_and_use_the_keys_of_records() {
 }
 
 #[test]
+fn a_bound_on_size_keeps_quiet_keys_in_a_burst_and_still_holds() {
+    let folder = memory_folder();
+    let server = Server::start(folder.path());
+    let append = |color: &str, keys: &[String]| {
+        let lines: String = keys.iter().map(|key| format!("{key}={}\n", "x".repeat(10_000))).collect();
+        assert!(server.run_with(&["append", color, "--key-separator=="], lines.as_bytes()).status.success());
+    };
+    let keys = |prefix: &str, count: usize| Vec::from_iter((0..count).map(|nth| format!("{prefix}{nth}")));
+    let count = |color: &str| json_lines(&server.run(&["info", color, "--json"]))[0]["count"].as_u64().unwrap();
+    for (color, burst) in [("busy", vec!["hot".to_owned(); 300]), ("growing", keys("new", 300))] {
+        server.run(&["color", "create", color, "--compact", "--max-bytes", "600kB", "--min-lag", "2s"]);
+        append(color, &keys("quiet", 20));
+        append(color, &burst);
+    }
+    until("the bound holds", || count("growing") <= 62);
+    until("the burst is compacted", || count("busy") <= 21);
+    assert_eq!(count("busy"), 21);
+}
+
+#[test]
 fn a_retention_on_the_state_of_functions_must_be_forced() {
     let folder = memory_folder();
     let address = free_addresses(1).remove(0);

@@ -79,7 +79,7 @@ pub(crate) enum Goal {
     Latest,
     /// The first record at or after this time.
     FirstAt(UnixNanos),
-    /// The records that are followed by this many bytes.
+    /// The records that are followed by this many bytes below the count's bound.
     Excess(u64),
 }
 
@@ -129,7 +129,7 @@ impl ReadHandler<'_> {
         let no_chunks = Chunks::default();
         let chunks = self.readers.tallies.chunks(color, &count).unwrap_or(&no_chunks);
         // Another query may have counted further. The total includes its chunks, so no gap may remain below them.
-        let upto = upto.max(chunks.end());
+        let upto = if matches!(goal, Goal::Excess(_)) { upto } else { upto.max(chunks.end()) };
         let holes = self.state.colors.holes(color);
         let searched_upto = if query.sought_time().is_some() { holes.skip(query.searched_upto) } else { SeqNum::MIN };
         let from = self.first_untrimmed(color).max(searched_upto).max(count.floor);
@@ -155,7 +155,7 @@ impl ReadHandler<'_> {
             }
             (Some(_), ..) => Answer::NotYet { id, tail: upto },
             (None, Goal::Tally, _) => Answer::Stats { id, report: StatsReport::Counted(tally) },
-            (None, Goal::Excess(limit), _) => match chunks.excess(limit) {
+            (None, Goal::Excess(limit), _) => match chunks.excess(limit, upto) {
                 Excess::Around(split) => {
                     self.readers.tallies.forget_chunk(color, &count, split);
                     return self.count(Query { kind: QueryKind::Stats(Count { split, ..count }), ..query }, upto);

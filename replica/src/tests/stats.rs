@@ -255,6 +255,18 @@ fn only_visible_records_count_against_a_limit() {
 }
 
 #[test]
+fn records_above_its_bound_do_not_count_against_a_limit_although_they_were_counted_before() {
+    let mut harness = timed();
+    assert_eq!(excess(&mut harness, 1000, true), 0);
+    let input = || Input::FindExcess { from: CLIENT, id: 9, color: COLOR, upto: n(1, 4), limit: 1 };
+    let found = (0..20).find_map(|_| match answer_to(&mut harness, input(), true, None) {
+        Answer::Since { number, .. } => Some(number),
+        _ => None,
+    });
+    assert_eq!(found, Some(n(1, 3)));
+}
+
+#[test]
 fn an_unreadable_record_does_not_stop_a_limit() {
     let mut harness = timed();
     let mut outputs = Vec::new();

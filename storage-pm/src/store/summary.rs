@@ -85,7 +85,8 @@ fn first_suspect(index: &ColorIndex, hidden: &Hidden, start: SeqNum) -> SeqNum {
     let void = hidden.holes.iter().find_map(|hole| index.first(start.max(hole.start), hole.end));
     let tags = hidden.tags.iter().filter(|(_, point)| start <= *point);
     let trimmed = tags.filter_map(|(tag, point)| index.range_tagged(tag, start, point.above()).next());
-    let expired = hidden.tags.iter().find(|(tag, point)| start <= *point && tag.as_bytes() == EXPIRED_KEYS_TAG.as_bytes());
+    let expired =
+        hidden.tags.iter().find(|(tag, point)| start <= *point && tag.as_bytes() == EXPIRED_KEYS_TAG.as_bytes());
     let held = expired.and_then(|(_, point)| index.tagged()?.first_held_by_keys(start..=*point));
     trimmed.chain(void).map(|(number, _)| number).chain(held).min().unwrap_or(SeqNum::MAX)
 }

@@ -22,6 +22,8 @@ const MAX_WAIT: u64 = 86_400_000;
 const SMALL_BYTES: u64 = 1 << 20;
 /// A quiet color is left alone while at most one of this many bytes can be obsolete.
 const TOLERATED_PART: u64 = 16;
+/// How long the newest segment is spared in a color that exceeds its bound on size, which waits for those records.
+const SPARED_BEYOND_BOUND: Duration = Duration::from_secs(10);
 /// The most exceptions of a mark. It ends at the next one.
 const MAX_EXCEPTIONS: usize = 256;
 
@@ -70,6 +72,9 @@ pub(super) struct Pass {
     pub(super) first_tombstone: Option<u64>,
     /// The first tombstones whose keys still have earlier records.
     blocked: Vec<u64>,
+    /// See [`Compacted::deferred_bytes`]. A record may count once in each round.
+    #[serde(default)]
+    pub(super) deferred_bytes: u64,
 }
 
 impl Pass {
@@ -115,6 +120,26 @@ struct Spared {
     sizes: Sizes,
 }
 
+/// The part of a color to which its bound on size applies. A pass could make no more space there, so the bound removes
+/// a live key only for other live keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Compacted {
+    /// The bound that this is for. It covers all records from before that bound was set.
+    pub max_bytes: u64,
+    /// The number above the compacted records.
+    pub end: SeqNum,
+    /// The size of those that a later pass will remove, when their idempotency keys or delete retention have expired.
+    pub deferred_bytes: u64,
+}
+
+/// A bound on size.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Bound {
+    bytes: u64,
+    /// The color's end when the cleaner first saw the bound.
+    since: u64,
+}
+
 /// What the cleaner remembers of a color. Its size does not depend on the color's.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Progress {
@@ -135,6 +160,8 @@ pub struct Progress {
     tag_slots: u64,
     #[serde(default)]
     spared: Spared,
+    #[serde(default)]
+    bound: Option<Bound>,
 }
 
 impl Progress {
@@ -144,6 +171,31 @@ impl Progress {
         self.passes
     }
 
+    /// The records that the color's bound on size applies to; `None` without a bound, or while a new one needs a pass.
+    #[must_use]
+    pub fn compacted(&self) -> Option<Compacted> {
+        let bound = self.bound.filter(|bound| bound.since <= self.compacted_end())?;
+        let end = SeqNum::from_raw(self.compacted_end());
+        Some(Compacted { max_bytes: bound.bytes, end, deferred_bytes: self.last.deferred_bytes })
+    }
+
+    fn compacted_end(&self) -> u64 {
+        planted_bug!(BoundDoesNotWait => return u64::MAX);
+        if self.dirty.is_some() { self.last.end } else { self.measured_end() }
+    }
+
+    fn measured_end(&self) -> u64 {
+        self.measured.unwrap_or(self.last.end)
+    }
+
+    /// The age up to which the newest segment is spared.
+    fn spared_age(&self) -> Duration {
+        let dirty = self.dirty.map_or(0, |dirty| dirty.bytes);
+        let bytes = self.last.bytes + dirty + self.spared.sizes.bytes_from(self.measured_end());
+        let age = self.spared.segment.age;
+        if self.bound.is_some_and(|bound| bytes > bound.bytes) { age.min(SPARED_BEYOND_BOUND) } else { age }
+    }
+
     /// When the color needs its next turn, if neither it nor its policy changes.
     #[must_use]
     pub fn deadline(&self, policy: &Compaction) -> Option<u64> {
@@ -151,13 +203,13 @@ impl Progress {
         let expiry = |marks: &[Mark], period| marks.iter().find(|mark| mark.end > measured).map(|it| it.expiry(period));
         let mut lagging = expiry(&self.appended, policy.min_lag);
         if self.spared.sizes.rolled <= measured {
-            lagging = lagging.max(expiry(&self.spared.appended, self.spared.segment.age));
+            lagging = lagging.max(expiry(&self.spared.appended, self.spared_age()));
         }
         lagging.into_iter().chain(self.next_pass(policy)).min()
     }
 
     pub(super) fn observe(&mut self, policy: &Compaction, seen: Observation) {
-        let Observation { end, tag_slots, segment, now, .. } = seen;
+        let Observation { end, tag_slots, segment, max_bytes, now } = seen;
         let end = end.to_raw();
         let text = policy.to_string();
         // A log that has lost its end will give those numbers to other records.
@@ -169,6 +221,10 @@ impl Progress {
         }
         let age = segment.age.min(policy.max_lag.unwrap_or(Duration::MAX));
         self.spared.segment = Segment { age, ..segment };
+        if self.bound.map(|bound| bound.bytes) != max_bytes {
+            self.bound = max_bytes.map(|bytes| Bound { bytes, since: end });
+        }
+        let age = self.spared_age();
         for (marks, period) in [(&mut self.appended, policy.min_lag), (&mut self.spared.appended, age)] {
             if marks.last().is_none_or(|mark| mark.end < end) {
                 Mark { at: now, end, except: Vec::new() }.add_to(marks, period);
@@ -187,7 +243,7 @@ impl Progress {
         if self.spared.segment.age <= policy.min_lag {
             return end..end;
         }
-        SeqNum::from_raw(self.spared.sizes.end().max(self.measured.unwrap_or(self.last.end)))..end
+        SeqNum::from_raw(self.spared.sizes.end().max(self.measured_end()))..end
     }
 
     pub(super) fn count(&mut self, number: SeqNum, bytes: u64) {
@@ -196,9 +252,9 @@ impl Progress {
 
     /// The records that are older than the minimum lag and the newest segment, and not measured yet.
     pub(super) fn unmeasured(&self, policy: &Compaction, now: u64) -> Range<SeqNum> {
-        let start = self.measured.unwrap_or(self.last.end);
+        let start = self.measured_end();
         let older = |marks: &[Mark], period| marks.iter().rfind(|it| it.expiry(period) <= now).map_or(0, |it| it.end);
-        let rolled = older(&self.spared.appended, self.spared.segment.age).max(self.spared.sizes.rolled);
+        let rolled = older(&self.spared.appended, self.spared_age()).max(self.spared.sizes.rolled);
         planted_bug!(SegmentIsNotSpared => let rolled = u64::MAX);
         SeqNum::from_raw(start)..SeqNum::from_raw(older(&self.appended, policy.min_lag).min(rolled).max(start))
     }
@@ -213,7 +269,7 @@ impl Progress {
     pub(super) fn is_dirty_enough(&self, policy: &Compaction, seen: Observation) -> bool {
         let bytes = self.dirty.map_or(0, |dirty| dirty.bytes);
         if let Some(bound) = seen.max_bytes {
-            // The pass must end before obsolete records push the last values of quiet keys beyond the bound.
+            // The bound waits for the pass, which should end before the color exceeds it.
             let unused = bound.saturating_sub(self.last.bytes).saturating_sub(seen.segment.bytes);
             if bytes > (unused / 2).max(self.last.bytes / TOLERATED_PART) {
                 return true;
@@ -229,14 +285,16 @@ impl Progress {
         if let Some(dirty) = self.dirty {
             // Each new record can make one old record obsolete, and a small tombstone a large one.
             let obsolete = dirty.records.saturating_mul(self.last.largest).saturating_add(dirty.bytes);
-            let is_worthwhile = self.last.bytes < SMALL_BYTES || obsolete >= self.last.bytes / TOLERATED_PART;
+            let is_worthwhile = self.last.bytes < SMALL_BYTES
+                || obsolete >= self.last.bytes / TOLERATED_PART
+                || self.bound.is_some() && self.compacted().is_none();
             if is_worthwhile {
                 times.push(dirty.latest + QUIET);
             }
             let wait = cost.saturating_mul(if is_worthwhile { 20 } else { 1000 });
             times.push(dirty.since + wait.clamp(MIN_WAIT, MAX_WAIT));
             if let Some(lag) = policy.max_lag {
-                let waited = policy.min_lag.max(self.spared.segment.age);
+                let waited = policy.min_lag.max(self.spared_age());
                 times.push(dirty.since.saturating_add(millis(lag.saturating_sub(waited))));
             }
         }

@@ -57,6 +57,11 @@ impl Sizes {
         self.chunks.last().map_or(self.rolled, |chunk| chunk.end)
     }
 
+    /// The size of the counted records from the raw number `from` on, or a little more.
+    pub(super) fn bytes_from(&self, from: u64) -> u64 {
+        self.chunks.iter().filter(|chunk| chunk.end > from).map(|chunk| chunk.bytes).sum()
+    }
+
     /// Counts the next record, which is the last below `end`.
     pub(super) fn add(&mut self, end: u64, bytes: u64, segment_bytes: u64) {
         match self.chunks.last_mut() {

@@ -68,7 +68,10 @@ impl Log {
     }
 
     fn is_spared(&self, number: SeqNum) -> bool {
-        let age = self.segment.age.min(self.policy.max_lag.unwrap_or(Duration::MAX));
+        let mut age = self.segment.age.min(self.policy.max_lag.unwrap_or(Duration::MAX));
+        if self.max_bytes.is_some() {
+            age = age.min(Duration::from_secs(10));
+        }
         let later = self.appends.range(number.above()..).map(|(_, (_, bytes))| bytes);
         self.now < self.appends[&number].0 + millis(age) && later.sum::<u64>() < self.segment.bytes
     }
@@ -309,10 +312,75 @@ fn a_busy_table_stays_within_its_bound() {
     }
 }
 
+impl Log {
+    fn bytes(&self, numbers: Range<SeqNum>) -> u64 {
+        self.records.range(numbers).map(|(number, (record, _))| Tally::of(*number, record).bytes).sum()
+    }
+
+    /// Trims what the bound on size allows, as retention does.
+    fn trim_to_bound(&mut self, progress: &Progress) {
+        let Some(Compacted { max_bytes, end, deferred_bytes }) = progress.compacted() else { return };
+        while let Some(first) = self.records.keys().next().copied().filter(|first| *first < end)
+            && self.bytes(first.above()..end) >= max_bytes + deferred_bytes
+        {
+            let (record, _) = self.records.remove(&first).unwrap();
+            self.keys.get_mut(self.policy.key(&record).unwrap()).unwrap().0.remove(&first);
+        }
+    }
+}
+
+/// Appends 20 quiet keys and a burst of five times the bound. Returns the quiet keys that stay, and the final size.
+fn after_a_burst(segment: Segment, min_lag: Duration, key_of: impl Fn(u64) -> u64) -> (usize, u64) {
+    let mut log = Log { segment, max_bytes: Some(60_000), ..Log::default() };
+    log.policy.min_lag = min_lag;
+    let mut cleaner = Cleaner { max_keys: MAX_KEYS, ..Cleaner::default() };
+    let quiet = Vec::from_iter((0..20).map(|key| log.put(key, Some(2500))));
+    for nth in 0..330 {
+        if nth < 300 {
+            log.put(key_of(nth), Some(1000));
+        }
+        log.now += if nth < 300 { 10 } else { 5000 };
+        if nth % 25 == 0 || nth >= 300 {
+            cleaner.run_for(&mut log, 0).unwrap();
+        }
+        log.trim_to_bound(&cleaner.progress);
+    }
+    (quiet.iter().filter(|number| log.records.contains_key(number)).count(), log.bytes(SeqNum::MIN..SeqNum::MAX))
+}
+
+#[test]
+fn a_bound_removes_live_keys_only_for_other_live_keys() {
+    let kafka = Segment { bytes: 15_000, ..Segment::KAFKA };
+    let (no_segment, no_lag) = (Segment::default(), Duration::ZERO);
+    for (segment, min_lag) in [(no_segment, no_lag), (kafka, no_lag), (no_segment, Duration::from_secs(60))] {
+        for (is_one_key, expected) in [(true, 20), (false, 0)] {
+            let (quiet, bytes) = after_a_burst(segment, min_lag, |nth| if is_one_key { 99 } else { 99 + nth });
+            assert_eq!(quiet, expected, "{segment:?}, {min_lag:?}");
+            assert!(bytes < 62_000, "{segment:?}, {min_lag:?}: {bytes} bytes");
+        }
+    }
+    if flexlog_planted::check_build().is_ok() {
+        flexlog_planted::plant(Some(Bug::BoundDoesNotWait));
+        assert!(after_a_burst(no_segment, no_lag, |_| 99).0 < 20);
+    }
+}
+
+#[test]
+fn a_new_bound_waits_for_the_tombstones_before_it() {
+    let (mut log, mut cleaner) = filled(1000, 1100);
+    log.put(999, None);
+    log.max_bytes = Some(1_000_000);
+    cleaner.run_for(&mut log, 0).unwrap();
+    assert_eq!(cleaner.progress.compacted(), None);
+    cleaner.run_for(&mut log, 3000).unwrap();
+    assert_eq!(cleaner.progress.compacted().map(|compacted| compacted.end), Some(log.end()));
+}
+
 #[test]
 fn a_table_at_its_bound_gets_no_pass_for_each_record() {
     let (mut log, mut cleaner) = filled(1000, 1100);
     log.max_bytes = Some(1_100_000);
+    cleaner.run_for(&mut log, 0).unwrap();
     log.put(0, Some(1100));
     cleaner.run_for(&mut log, 10_000).unwrap();
     assert_eq!(log.reads, 1);

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::{io, mem};
 
 use flexlog_engine::OWN;
+use flexlog_engine::cleaner::Compacted;
 use flexlog_protocol::api::{Answer, Request, Retention};
 use flexlog_protocol::media::{LogStore as _, Room};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
@@ -49,6 +50,10 @@ pub(crate) struct Enforcer {
     /// The value of `may_trim` at that check.
     was_trimming: bool,
     counts: Counts,
+    /// Whether the compacted colors are known. No limit of bytes applies before that.
+    knows_policies: bool,
+    /// The records of each compacted color that its limit of bytes applies to.
+    compacted: FxHashMap<Color, Compacted>,
     /// A limit of bytes was set since the last write. Until the next, a restart would take it for an inherited one.
     pub(crate) has_new_limit: bool,
     path: PathBuf,
@@ -114,6 +119,8 @@ impl Enforcer {
             is_full: false,
             was_trimming: false,
             counts: Counts::default(),
+            knows_policies: false,
+            compacted: FxHashMap::default(),
             has_new_limit: false,
             path: path.to_owned(),
             cluster,
@@ -170,6 +177,48 @@ impl Enforcer {
 
     fn limit(&self, color: Color) -> Option<u64> {
         self.bounds(color).max_bytes.map(u64::from)
+    }
+
+    /// The bytes that a color may have below a number; `None` if nothing may be trimmed for its size now. A compacted
+    /// color's newer records are not counted, since a pass may make space for them.
+    fn size_limit(&self, color: Color) -> Option<(u64, SeqNum)> {
+        let limit = self.limit(color)?;
+        if !self.sweeper.compacted.contains(&color) {
+            return Some((limit, SeqNum::MAX));
+        }
+        let compacted = self.compacted.get(&color).filter(|compacted| compacted.max_bytes == limit)?;
+        Some((limit.saturating_add(compacted.deferred_bytes), compacted.end))
+    }
+
+    /// Takes the result of the cleaner's turn.
+    pub(crate) fn set_compacted(&mut self, color: Color, compacted: Option<Compacted>) {
+        match compacted {
+            Some(compacted) if self.compacted.insert(color, compacted) != Some(compacted) => {
+                self.schedule.wake(color);
+            }
+            Some(_) => {}
+            None => _ = self.compacted.remove(&color),
+        }
+    }
+
+    /// Notes whether a color has a compaction policy.
+    pub(crate) fn set_has_policy(&mut self, color: Color, has_policy: bool) {
+        if has_policy {
+            self.sweeper.compacted.insert(color);
+            self.planner.forget_excess(color);
+        } else {
+            self.sweeper.compacted.remove(&color);
+            self.compacted.remove(&color);
+        }
+        self.counts.forget(color);
+        self.schedule.wake(color);
+    }
+
+    /// Notes that the policies of all colors were just set.
+    pub(crate) fn on_policies_loaded(&mut self) {
+        self.knows_policies = true;
+        // The next round then checks every color.
+        self.was_trimming = false;
     }
 
     /// The samples of the colors above `after`, for another member.
@@ -264,8 +313,10 @@ impl Enforcer {
     pub(crate) fn count(&mut self, engine: &mut Engine) {
         let now = self.now();
         while let Some((Count { color, question, .. }, outcome)) = self.counts.next_outcome(now) {
+            let applies =
+                self.size_limit(color).is_some_and(|(limit, end)| limit <= question.limit && question.end <= end);
             match outcome {
-                _ if self.limit(color) != Some(question.limit) => self.counts.forget(color),
+                _ if !applies => self.counts.forget(color),
                 Ok(excess) => {
                     if self.planner.counted(color, excess) {
                         self.changed.insert(color);
@@ -282,7 +333,7 @@ impl Enforcer {
 
     /// Has a color counted if that is due. Returns whether it has records that this server has yet to count.
     fn check_size(&mut self, engine: &Engine, now: u64, color: Color, staged: u64) -> bool {
-        let Some((limit, member)) = self.limit(color).zip(engine.current_member()) else { return false };
+        let Some(member) = engine.current_member().filter(|_| self.limit(color).is_some()) else { return false };
         if self.is_full && self.planner.cover_all(color) {
             self.changed.insert(color);
         }
@@ -292,8 +343,13 @@ impl Enforcer {
             self.planner.forget_excess(color);
             return false;
         }
+        if !self.knows_policies {
+            return true;
+        }
+        // The cleaner wakes the color after its next pass.
+        let Some((limit, counted_end)) = self.size_limit(color) else { return false };
         let end = member.readable_end(color);
-        let question = Question { limit, is_inherited: inherited_end.is_some(), end };
+        let question = Question { limit, is_inherited: inherited_end.is_some(), end: end.min(counted_end) };
         Some(end) < inherited_end || self.counts.ask(now, color, question, staged) || end < member.stable(color)
     }
 

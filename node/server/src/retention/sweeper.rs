@@ -20,7 +20,9 @@ use std::num::NonZeroU64;
 
 use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Request, RequestId};
-use flexlog_protocol::quota::{EXPIRED_KEYS_TAG, INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX};
+use flexlog_protocol::quota::{
+    EXPIRED_KEYS_TAG, INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX,
+};
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag};
 use flexlog_replica::Replica;

@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_engine::cleaner::Segment;
+use flexlog_engine::cleaner::{Compacted, Segment};
 use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, Compaction, Lsn, SeqNum, ShardId};
@@ -66,8 +66,8 @@ struct Tracked {
     policy: String,
     /// As of its last turn.
     segment: Segment,
-    /// Its stable number and tag slots when it was last queued.
-    seen: Option<(SeqNum, usize)>,
+    /// Its stable number, tag slots and bound on size when it was last queued.
+    seen: Option<(SeqNum, usize, Option<u64>)>,
     deadline: Option<u64>,
     /// Whether it waits in a lane or has its turn.
     is_queued: bool,
@@ -149,7 +149,12 @@ impl Compactor {
         self.mode.trimmed_shard(&self.catalog.tree())
     }
 
-    /// Tracks the compacted colors whose first shard this server acts for.
+    fn max_bytes(&self, color: Color) -> Option<u64> {
+        self.retention.enforcer().bounds(color).max_bytes.map(u64::from)
+    }
+
+    /// Tracks the compacted colors whose first shard this server acts for. The other shards of a wide color clean it
+    /// too if it has a bound on size, since each enforces that after a pass of its own.
     async fn follow_policies(&self, file: &ProgressFile) {
         let Some(shard) = self.shard() else {
             self.state.take();
@@ -169,7 +174,9 @@ impl Compactor {
             }
             // The monitor reports unreachable metadata, and the next plan continues here.
             let Ok(Ok(record)) = timeout(PLAN_EVERY, self.catalog.finder().any_version(color)).await else { return };
-            if let Some(record) = record.filter(|record| record.shards.first() == Some(&shard)) {
+            let is_bounded = self.max_bytes(color).is_some();
+            let is_own = |shards: &[ShardId]| shards.first() == Some(&shard) || is_bounded && shards.contains(&shard);
+            if let Some(record) = record.filter(|record| is_own(&record.shards)) {
                 let tracked = Tracked { name: record.name.to_string(), policy, ..Tracked::default() };
                 self.state.borrow_mut().colors.insert(color, tracked);
             }
@@ -232,7 +239,7 @@ impl Compactor {
         let scopes = rights.grants.values().flat_map(BTreeMap::keys);
         let prefixes: BTreeSet<&str> = scopes.filter(|scope| !scope.is_exact()).map(|scope| scope.text()).collect();
         for (color, tracked) in &mut state.colors {
-            let seen = Some((member.stable(*color), member.tag_slots_of(*color)));
+            let seen = Some((member.stable(*color), member.tag_slots_of(*color), self.max_bytes(*color)));
             let has_changed = tracked.seen != seen && tracked.failures == 0;
             let is_due = has_changed || tracked.deadline.is_some_and(|at| at <= now);
             if is_due && !tracked.is_queued && member.phase(*color) == Phase::Open {
@@ -267,16 +274,17 @@ impl Compactor {
             let Some((name, text)) = found else { continue };
             let is_wanted = || self.shard().is_some() && self.retention.has_policy(color, &text);
             let turn = async {
-                let policy: Compaction = text.parse().map_err(TurnError::failed)?;
+                let policy = text.parse::<Compaction>().map_err(|error| TurnError::Impossible(error.to_string()))?;
                 let segment = self.segment_of(&name).await.map_err(TurnError::failed)?;
                 if let Some(tracked) = self.state.borrow_mut().colors.get_mut(&color) {
                     tracked.segment = segment;
                 }
-                let max_bytes = self.retention.enforcer().bounds(color).max_bytes.map(u64::from);
+                let max_bytes = self.max_bytes(color);
                 let job =
                     Job { color, name: &name, policy: &policy, segment, max_bytes, budget, is_wanted: &is_wanted };
                 let progress = self.runner.run(job, file.get(color), || file.now()).await?;
                 let deadline = progress.deadline(&policy);
+                self.retention.enforcer().set_compacted(color, progress.compacted());
                 file.set(color, progress);
                 Ok::<_, TurnError>(deadline)
             };
@@ -294,13 +302,18 @@ impl Compactor {
         state.deadline = Some(now);
         let Some(tracked) = state.colors.get_mut(&color).filter(|tracked| tracked.policy == policy) else { return };
         tracked.is_queued = false;
+        if let Err(TurnError::Impossible(_)) = outcome {
+            // The bound must not wait for a pass, and its trims may make one possible.
+            let all = |max_bytes| Compacted { max_bytes, end: SeqNum::MAX, deferred_bytes: 0 };
+            self.retention.enforcer().set_compacted(color, self.max_bytes(color).map(all));
+        }
         match outcome {
             Ok(deadline) => {
                 let poll = color.is_wide().then_some(now + POLL_WIDE_EVERY);
                 tracked.deadline = deadline.into_iter().chain(poll).min();
                 tracked.failures = 0;
             }
-            Err(TurnError::Failed(error)) => {
+            Err(TurnError::Failed(error) | TurnError::Impossible(error)) => {
                 tracked.deadline = Some(now + BACKOFF.micros(tracked.failures) / 1000);
                 tracked.failures = tracked.failures.saturating_add(1);
                 if tracked.failures == REPORTED_FAILURES {

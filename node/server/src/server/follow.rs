@@ -147,14 +147,15 @@ impl Follower {
         let mut watch = local.watch(self.after).await?;
         loop {
             self.catalog.set_applied(self.after);
+            // Without its policy, a compacted color's bound on size would remove live keys.
+            if self.stale_labels {
+                self.retention.load_labels().await?;
+                self.stale_labels = false;
+            }
             if self.stale_bounds {
                 let bounds = bounds_of(local, self.mode.shard()).await?;
                 self.retention.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
                 self.stale_bounds = false;
-            }
-            if self.stale_labels {
-                self.retention.load_labels().await?;
-                self.stale_labels = false;
             }
             match watch.next().await? {
                 Event::Changes(changes) => {

@@ -51,7 +51,8 @@ pub(crate) async fn bounds_of(
 pub(super) struct RetentionTask {
     enforcer: RefCell<Enforcer>,
     has_work: Notify,
-    /// The texts of the compaction policies, and a count of their changes, which is `None` until they are loaded.
+    /// The texts of the compaction policies, and a count of the changes to them and to bounds, which is `None` until
+    /// they are loaded.
     policies: RefCell<BTreeMap<Color, String>>,
     policy_version: Cell<Option<u64>>,
     /// Serializes retention changes, so that the last one committed is the one enforced.
@@ -134,6 +135,7 @@ impl RetentionTask {
                     enforcer.check_active(engine);
                     let tree = self.catalog.tree();
                     enforcer.sweeper.plan(first_member(engine, &self.mode, &tree));
+                    enforcer.sweeper.level = tree.level();
                 }),
                 _ = sweeps.tick(), if !is_swept => self.enforce(Enforcer::sweep),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),
@@ -170,6 +172,8 @@ impl RetentionTask {
     /// Changes the enforced limits, and wakes the task.
     pub(super) fn change_bounds(&self, change: impl FnOnce(&mut Enforcer, &mut Engine)) {
         self.enforce(change);
+        // A bound on size needs a turn of the cleaner.
+        self.policy_version.set(self.policy_version.get().map(|version| version + 1));
         self.has_work.notify_one();
     }
 
@@ -186,6 +190,7 @@ impl RetentionTask {
                     self.set_labels(record.color, &record.labels());
                 }
             }
+            self.enforcer().on_policies_loaded();
         }
         Ok(())
     }
@@ -200,11 +205,10 @@ impl RetentionTask {
         }
         if let Some(policy) = policy {
             policies.insert(color, policy.clone());
-            self.enforcer().sweeper.compacted.insert(color);
         } else {
             policies.remove(&color);
-            self.enforcer().sweeper.compacted.remove(&color);
         }
+        self.enforcer().set_has_policy(color, policy.is_some());
         self.policy_version.set(self.policy_version.get().map(|version| version + 1));
     }
 

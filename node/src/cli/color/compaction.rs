@@ -78,6 +78,11 @@ impl CompactionArgs {
         Ok(labels)
     }
 
+    /// Whether the change sets a policy.
+    pub(super) fn is_enabled(&self) -> bool {
+        self.compact
+    }
+
     /// Applies the change to an existing color.
     pub(super) async fn apply(&self, log: &Log) -> Result<(), Stop> {
         if self.compact || self.no_compact {

@@ -54,7 +54,7 @@ pub(super) struct Chunks {
 pub(super) enum Excess {
     None,
     Below(SeqNum),
-    /// They end within a large chunk, whose middle this is.
+    /// The chunk that has this number must be split there first.
     Around(SeqNum),
 }
 
@@ -153,11 +153,17 @@ impl Chunks {
         self.grain = Some(limit.div_ceil(LIMIT_PARTS));
     }
 
-    /// Adds up chunks from the newest. Gaps between them only make the result smaller.
-    pub(super) fn excess(&self, limit: u64) -> Excess {
+    /// Adds up the chunks below `upto` from the newest. Gaps between them only make the result smaller.
+    pub(super) fn excess(&self, limit: u64, upto: SeqNum) -> Excess {
         let mut bytes = 0;
         for tally in self.list.iter().rev().map(|chunk| chunk.totals.tally) {
             let Some(((first, _), (last, _))) = tally.first.zip(tally.last) else { continue };
+            if upto <= first {
+                continue;
+            }
+            if upto <= last {
+                return Excess::Around(upto);
+            }
             if bytes >= limit {
                 return Excess::Below(last.above());
             }
@@ -382,7 +388,10 @@ mod tests {
         chunks.set_limit(640);
         for raw in 0..2000 {
             chunks.add(n(raw)..n(raw + 1), &vec![(n(raw), Record::new("ten bytes.").unwrap())]);
-            assert_eq!(chunks.excess(640), if raw < 64 { Excess::None } else { Excess::Below(n(raw - 63)) });
+            assert_eq!(
+                chunks.excess(640, SeqNum::MAX),
+                if raw < 64 { Excess::None } else { Excess::Below(n(raw - 63)) }
+            );
         }
         assert_eq!(chunks.list.len(), MAX_CHUNKS);
     }

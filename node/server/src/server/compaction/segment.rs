@@ -8,7 +8,7 @@ use flexlog_tree_config::{ColorName, Metadata};
 
 use crate::mirror::Mirror;
 
-/// Spared records count against a bound on size, and would push out the last values of quiet keys.
+/// A bound on size does not count spared records, so a partition exceeds it by as much.
 const SEGMENTS_PER_BOUND: u64 = 4;
 
 /// Reads from `mirror` what that has, and the rest from the metadata.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use flexlog_client::{Client, Event, Log, PrevOutcome};
 use flexlog_engine::cleaner::{MAX_KEYS, Observation, Progress, Segment, Step, Turn};
 use flexlog_protocol::compaction::HORIZON_LABEL;
-use flexlog_protocol::quota::{KAFKA_LEADER_TAG, PRODUCER_PREFIX, producer_of_state};
+use flexlog_protocol::quota::{KAFKA_LEADER_TAG, KEY_PREFIX, PRODUCER_PREFIX, producer_of_state};
 use flexlog_protocol::{Color, Compaction, Labels, Record, SeqNum, TombstoneHorizon};
 use flexlog_replica::Replica;
 use flexlog_tree_config::operations;
@@ -41,6 +41,17 @@ pub(super) enum TurnError {
     /// The policy has changed, or another server cleans now.
     Unwanted,
     Failed(String),
+    /// No pass can succeed until the color is trimmed or changed.
+    Impossible(String),
+}
+
+/// Whether a tag needs a record, and for how long.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Pin {
+    Free,
+    /// Until an idempotency key or a producer expires.
+    Expiring,
+    Lasting,
 }
 
 impl TurnError {
@@ -166,7 +177,7 @@ impl Runner {
                     let has_space = |it: &Replica| it.has_space_to_compact(job.color, &removal.ranges);
                     if !self.driver.engine().current_member().is_none_or(has_space) {
                         let why = "its shard has too many gaps: trim a compacted color, or move it to another shard";
-                        return Err(TurnError::failed(why));
+                        return Err(TurnError::Impossible(why.to_owned()));
                     }
                     log.remove_records(&removal.ranges).await.map_err(TurnError::failed)?;
                     self.report.compaction.lock().removed_records += removal.records;
@@ -201,12 +212,14 @@ impl Runner {
             };
             let cost = record.stored_len() as u64 + RECORD_COST;
             job.budget = job.budget.checked_sub(cost).ok_or(TurnError::TooLong)?;
-            let pin = Cell::new(Some(false));
+            let pin = Cell::new(Some(Pin::Free));
             let continues = turn.record(number, &record, || {
-                pin.set(self.is_pinned(job.color, number, &record));
-                pin.get() != Some(false)
+                pin.set(self.pin_of(job.color, number, &record));
+                pin.get() != Some(Pin::Free)
             });
-            pin.get().ok_or(TurnError::Unwanted)?;
+            if pin.get().ok_or(TurnError::Unwanted)? == Pin::Expiring {
+                turn.defer(number, &record);
+            }
             if !continues {
                 return Ok(());
             }
@@ -223,22 +236,24 @@ impl Runner {
 
     /// Whether a record is the last of a tag with a slot: conditional writers and retries read it. `None` if the
     /// member cannot tell now.
-    fn is_pinned(&self, color: Color, number: SeqNum, record: &Record) -> Option<bool> {
+    fn pin_of(&self, color: Color, number: SeqNum, record: &Record) -> Option<Pin> {
         // The tags of a wide color have no slots.
         if color.is_wide() {
-            return Some(false);
+            return Some(Pin::Free);
         }
         let engine = self.driver.engine();
         // The leader of a Kafka partition needs only its slot, and so does a producer with a state tag.
         let has_state = record.tags().iter().any(|tag| producer_of_state(tag.as_bytes()).is_some());
         let needs_only_slot =
             |tag: &[u8]| tag == KAFKA_LEADER_TAG.as_bytes() || has_state && tag.starts_with(PRODUCER_PREFIX.as_bytes());
+        let mut pin = Pin::Free;
         for tag in record.tags().iter().filter(|tag| !needs_only_slot(tag.as_bytes())) {
             if engine.current_member()?.is_last_of_tag(color, tag, number)? {
-                return Some(true);
+                let expires = tag.as_bytes().starts_with(KEY_PREFIX.as_bytes());
+                pin = pin.max(if expires { Pin::Expiring } else { Pin::Lasting });
             }
         }
-        Some(false)
+        Some(pin)
     }
 
     /// The color's labels in the metadata, if they still have the job's policy.
