@@ -77,6 +77,45 @@ def test_a_wait_that_loses_or_is_cancelled_takes_no_message() -> None:
     assert worker.warnings == []
 
 
+def test_the_loser_of_a_wait_takes_no_message_until_it_is_awaited_again() -> None:
+    async def main(ctx: Context) -> list[int]:
+        abandoned, kept = ctx.receive("a", int), ctx.receive("b", int)
+        await asyncio.wait([abandoned, kept], timeout=1)
+        await ctx.signal("go")
+        return [await ctx.receive("a", int), await kept]
+
+    worker, call = start(main)
+    worker.advance(2)
+    call.send_message("a", 1)
+    call.send_message("b", 2)
+    call.signal("go")
+    assert call.result() == [1, 2]
+    assert worker.warnings == []
+
+
+def test_unread_messages_for_a_key_pass_to_its_next_call() -> None:
+    own = App()
+
+    @own.keyed()
+    async def turn(ctx: Context) -> int:
+        number = await ctx.receive("n", int)
+        ctx.receive("n", int)
+        await ctx.signal("end")
+        return number
+
+    worker = Worker(own)
+    first = worker.start(turn.key("k"), None)
+    for number in 1, 2, 3:
+        worker.send_message(turn.key("k"), "n", number)
+    first.send_message("other", 0, idempotency_key="x")
+    first.signal("end")
+    second = worker.start(turn.key("k"), None)
+    second.signal("end")
+    assert (first.result(), second.result()) == (1, 2)
+    with pytest.raises(Refused, match="has ended"):
+        first.send_message("other", 0, idempotency_key="x")
+
+
 def test_a_message_of_another_type_is_used_up() -> None:
     async def main(ctx: Context) -> int:
         with pytest.raises(Failed, match="the message 'n' is 'one', but must be of the type int"):

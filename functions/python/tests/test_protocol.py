@@ -247,7 +247,8 @@ async def test_the_manifest_has_the_version_and_the_limits() -> None:
 
     limits = [{"concurrency": 10}, {"rate": 5, "seconds": 60, "per": "key"}]
     functions = [{"name": "account.add", "keyed": True, "limits": limits}]
-    manifest = {"protocol": 2, "sdk": "python/0.2.0", "version": 7, "streaming": True, "functions": functions}
+    manifest = {"protocol": 2, "revision": 3, "sdk": "python/0.2.0", "version": 7}
+    manifest |= {"streaming": True, "functions": functions}
     request = Request(versioned)
     assert await request.exchange(DESCRIBE, DESCRIBE) == [{"manifest": manifest}] * 2
     [reply] = await request.exchange(start("account.add", version=6))

@@ -21,7 +21,8 @@ export class Catalog {
     const functions = [...this.#functions].map(([name, { isKeyed, limits }]) => {
       return { name, keyed: isKeyed, limits: limits.length > 0 ? limits : undefined };
     });
-    this.manifest = `${JSON.stringify({ manifest: { protocol: 2, sdk: SDK, version, streaming, functions } })}\n`;
+    const manifest = { protocol: 2, revision: 3, sdk: SDK, version, streaming, functions };
+    this.manifest = `${JSON.stringify({ manifest })}\n`;
     this.#version = version;
   }
 

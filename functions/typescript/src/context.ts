@@ -107,7 +107,7 @@ export interface Context {
   /** Sleeps until a date, or until a time in milliseconds since 1970. */
   sleepUntil(time: Date | number): Operation<void>;
   promise<T = unknown>(): DurablePromise<T>;
-  /** Waits for this call's signal of that name. Its first value counts, and every wait gets it, before or after. */
+  /** Waits for this call's signal of that name. Its first value counts, before or after. A loop needs `receive`. */
   signal<T = unknown>(name: string): Operation<T>;
   /** Sends a signal. It fails if there is no such unfinished call, or if the signal has another value. */
   sendSignal(to: Recipient, name: string, value?: unknown): Operation<void>;
@@ -119,7 +119,7 @@ export interface Context {
 
   /** The time of the latest answer in milliseconds since 1970. It is the same in a replay. */
   now(): number;
-  /** A number in [0, 1) that is the same in a replay. It follows from the call's id, so it is no secret. */
+  /** A number in [0, 1) that is the same in a replay. It follows from the call's secret seed. */
   random(): number;
   /** A UUID made of such numbers. */
   uuid(): string;
@@ -135,7 +135,7 @@ export interface KeyedContext extends Context {
 
 /** What a function receives. It is apart from {@link Context}, so that stubs of that need no more members. */
 export interface MessageContext extends Context {
-  /** Takes this call's oldest unread message of that name, or waits for one. Race it only with `ctx.race`. */
+  /** Takes this call's oldest unread message of that name, or waits for one. The loser of a race takes none. */
   receive<T = unknown>(name: string): Operation<T>;
   /** Sends a message, exactly once. It fails if there is no such unfinished call, or if its queue is full. */
   sendMessage(to: Recipient, name: string, value?: unknown): Operation<void>;
@@ -308,7 +308,7 @@ export class CallContext implements MessageContext {
   }
 
   receive<T>(name: string): Operation<T> {
-    return this.#execution.submit("receive", this.#nameField("message", name), this.#isShielded);
+    return this.#execution.receive(this.#nameField("message", name), this.#isShielded);
   }
 
   sendSignal(to: Recipient, name: string, value?: unknown): Operation<void> {

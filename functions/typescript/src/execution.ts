@@ -10,7 +10,7 @@ import type { Effect } from "./effect.js";
 import { Failure, asFailure, describeBug, describeError } from "./errors.js";
 import { parseInput } from "./input.js";
 import { encode } from "./json.js";
-import { type Owner, Pending } from "./operation.js";
+import { type Owner, Pending, watchRaces } from "./operation.js";
 import { Order } from "./order.js";
 import type { Answer, AttemptOrder, Start } from "./protocol.js";
 import { ProtocolError, encodeMessage, findExcess, splitMemo } from "./protocol.js";
@@ -81,6 +81,8 @@ export class Execution implements Owner {
   readonly #unhandled = new Set<{ error: unknown }>();
   readonly #order = new Order();
   readonly #receivedSignals = new Set<string>();
+  /** The waits that got a message before anything awaited them. */
+  readonly #unawaitedMessages = new Map<number, Pending<unknown>>();
   #keptDefaults: string | undefined;
   #endedWaits = 0;
   #random: Random | undefined;
@@ -100,6 +102,7 @@ export class Execution implements Owner {
     this.#listener = listener;
     this.start = start;
     this.now = start.now;
+    watchRaces();
   }
 
   get #hasSucceeded(): boolean {
@@ -188,6 +191,7 @@ export class Execution implements Owner {
     if (open === undefined) return;
     const { operation, effect, signal } = open;
     if (signal !== undefined && !fail) this.#receivedSignals.add(signal);
+    if (operation.renew !== undefined && !fail && !operation.isWatched) this.#unawaitedMessages.set(op, operation);
     if (operation.isWait) this.#endedWaits++;
     if (effect !== undefined && memo) this.#order.onResult(effect, splitMemo(memo)[0]);
     if (!fail) {
@@ -276,6 +280,8 @@ export class Execution implements Owner {
       for (const [operation, message] of this.#failed) {
         if (!operation?.isWatched) this.warn(`it never awaited this error: ${message}`, true);
       }
+      // The worker gives these messages to another call, or reports them.
+      for (const [op, { isWatched }] of this.#unawaitedMessages) if (!isWatched) lines.push(`{"drop":{"op":${op}}}\n`);
       lines.push(`{"end":{${this.#result}}}\n`);
     } else {
       const stopsRetries = outlasting?.every((open) => !open.isKept);
@@ -373,6 +379,13 @@ export class Execution implements Owner {
     return operation;
   }
 
+  receive<T>(fields: string, isShielded: boolean): Pending<T> {
+    const submit = () => this.submit<T>("receive", fields, isShielded);
+    const operation = submit();
+    if (this.start.scope !== undefined) operation.renew = submit;
+    return operation;
+  }
+
   /** An operation that fails without reaching the worker. */
   refuse<T>(message: string): Pending<T> {
     const refused = new Pending<T>(this);
@@ -391,7 +404,7 @@ export class Execution implements Owner {
     effect.isReused = usedCode.has(effect.code);
     if (count > 0) usedCode.add(effect.code);
     if (this.#isEager && !isUnaware && !effect.isLimited && this.mayRetry(op) && !this.#order.isRepeat(effect)) {
-      const order = { op, name, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
+      const order = { op, name, number: 1, once: `${this.start.scope ?? this.start.id}-${hex32(hash)}-${count}` };
       this.#candidates.push({ order, lineIndex: this.#lines.length });
     }
     if (!this.#order.add(op, effect) && effect.arguments === undefined) {
@@ -425,6 +438,7 @@ export class Execution implements Owner {
 
   random(): Random {
     this.mayAct();
-    return (this.#random ??= new Random(this.start.id));
+    const { id, scope, seed = id } = this.start;
+    return (this.#random ??= new Random(scope === undefined ? id : seed));
   }
 }

@@ -30,6 +30,22 @@ export interface Owner {
 
 function ignore(): void {}
 
+let isWatchingRaces = false;
+
+/** Wraps `Promise.race` and `Promise.any`, since their entrants cannot see that they have lost. */
+export function watchRaces(): void {
+  if (isWatchingRaces) return;
+  isWatchingRaces = true;
+  for (const name of ["race", "any"] as const) {
+    const apply = (combine: typeof Promise.race, constructor: unknown, values: unknown[]) => {
+      const race = Reflect.apply(combine, constructor, values) as Promise<unknown>;
+      if (Array.isArray(values[0]) || values[0] instanceof Set) Pending.suspendLosers([...values[0]], race);
+      return race;
+    };
+    Reflect.set(Promise, name, new Proxy(Promise[name] as typeof Promise.race, { apply }));
+  }
+}
+
 /**
  * An operation's state. It is not a native promise, because it must know whether code awaits it: only then can a
  * cancellation be observed, and only then can a failure be a rejection.
@@ -37,14 +53,19 @@ function ignore(): void {}
 export class Pending<T> implements Operation<T> {
   /** Whether code that knows of a cancellation has made or awaited it. */
   followsCancellation = false;
+  /** Of a wait for a message: makes it anew. It is suspended while all races for which it was awaited are over. */
+  renew: (() => Pending<T>) | undefined;
   readonly #owner: Owner;
   /** Stops the work, and says whether that is possible. */
-  readonly #release: (() => boolean) | undefined;
+  #release: (() => boolean) | undefined;
   #outcome: Outcome | undefined;
   #isDropped = false;
   #isWatched = false;
+  #isSuspended = false;
   #awaits = 0;
   #hasCatch = false;
+  /** Counts callbacks too, and no race that is over. */
+  #waiters = 0;
   #promise: Promise<T> | undefined;
   #watchers: ((outcome: Outcome) => void)[] | undefined;
 
@@ -63,6 +84,7 @@ export class Pending<T> implements Operation<T> {
     const race = new Pending<T>(owner, dropAll);
     for (const [winner, operation] of entrants) {
       operation.#awaits++;
+      if (race.#outcome === undefined) operation.#addWaiter();
       operation.#watch((outcome) => {
         if (race.#outcome !== undefined) return;
         race.settle("value" in outcome ? { value: { winner, value: outcome.value } } : outcome);
@@ -70,6 +92,31 @@ export class Pending<T> implements Operation<T> {
       });
     }
     return race;
+  }
+
+  /** Keeps the losers of a native race from taking messages that nobody would see. */
+  static suspendLosers(entrants: unknown[], race: Promise<unknown>): void {
+    for (const entrant of entrants) {
+      if (!(entrant instanceof Pending) || entrant.renew === undefined) continue;
+      const leave = () => entrant.#removeWaiter();
+      race.then(leave, leave);
+    }
+  }
+
+  #removeWaiter(): void {
+    if (--this.#waiters > 0 || this.#outcome !== undefined || this.#isDropped || !this.#owner.mayAct()) return;
+    this.#release?.();
+    this.#release = () => true;
+    this.#isSuspended = true;
+  }
+
+  #addWaiter(): void {
+    this.#waiters++;
+    const renewed = this.#isSuspended ? this.renew?.() : undefined;
+    if (renewed === undefined) return;
+    this.#isSuspended = false;
+    this.#release = renewed.#release;
+    renewed.#watch((outcome) => this.settle(outcome));
   }
 
   get [Symbol.toStringTag](): string {
@@ -116,6 +163,7 @@ export class Pending<T> implements Operation<T> {
   #awaited(): Promise<T> {
     if (!this.#owner.mayAct()) return new Promise(ignore);
     if (this.#isDropped) return Promise.reject(droppedError());
+    this.#addWaiter();
     if (this.#owner.onAwait(this.isWait && this.#outcome !== undefined)) this.followsCancellation = true;
     // An earlier waiter may have ignored the cancellation, so it is thrown anew for this one.
     if (this.#outcome && "kind" in this.#outcome && this.#outcome.cancelledOp !== undefined) this.#promise = undefined;

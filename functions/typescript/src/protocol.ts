@@ -33,6 +33,10 @@ export interface Start {
   key?: string | null;
   input: unknown;
   now: number;
+  /** A secret that is the same in each replay. */
+  seed?: string;
+  /** How the keys of its effects begin. A call that began with an earlier worker or SDK has none, and their rules. */
+  scope?: string;
   traceparent?: string | null;
   /** Whether a schedule or consumer started the call. */
   triggered?: boolean | null;

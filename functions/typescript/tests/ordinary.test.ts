@@ -447,8 +447,37 @@ test("a strict test worker fails on a repeated signal, and on a wait that would 
     return [await ctx.signal("go"), await ctx.signal("go")];
   });
   await assert.rejects(repeats, isStuck(/waits again for the signal 'go'/));
-  const swallows = callStrictly((ctx) => Promise.race([ctx.receive("m"), ctx.sleep(1)]).then(() => ctx.receive("m")));
+  const swallows = callStrictly(async (ctx) => {
+    await Promise.race([ctx.receive("m").then(String), ctx.sleep(1)]);
+    return ctx.receive("m");
+  });
   await assert.rejects(swallows, isStuck(/still open.*ctx\.race/));
+});
+
+test("the loser of Promise.race takes no message until it is awaited again", async () => {
+  const taken = callStrictly(async (ctx) => {
+    const kept = ctx.receive("b");
+    for (const _ of [1, 2]) await Promise.race([ctx.receive("a"), kept, ctx.sleep(1)]);
+    await Promise.all([ctx.sendMessage(ctx.id, "a", 1), ctx.sendMessage(ctx.id, "b", 2)]);
+    return [await ctx.receive("a"), await kept];
+  });
+  assert.deepEqual(await taken, [1, 2]);
+});
+
+test("unread messages for a key pass to its next call", async () => {
+  const turn = keyed("turn", async (ctx) => {
+    const number = await ctx.receive<number>("n");
+    void ctx.receive("n");
+    await ctx.signal("end");
+    return number;
+  });
+  const worker = new TestWorker({ functions: [turn] });
+  const first = await worker.send(turn.key("k"));
+  for (const number of [1, 2, 3]) await worker.sendMessage(turn.key("k"), "n", number);
+  await worker.signal(first, "end");
+  const second = await worker.send(turn.key("k"));
+  await worker.signal(second, "end");
+  assert.deepEqual([await worker.result(first), await worker.result(second)], [1, 2]);
 });
 
 test("a failing effect's stack reaches the log and the worker", async (t) => {

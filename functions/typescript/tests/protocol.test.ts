@@ -25,6 +25,7 @@ test("the manifest has the version, the functions and their limits", async () =>
   const { version } = JSON.parse(readFileSync(new URL("../../package.json", import.meta.url), "utf8"));
   assert.deepEqual(parseLines(await response.text())[0].manifest, {
     protocol: 2,
+    revision: 3,
     sdk: `typescript/${version}`,
     version: 7,
     streaming: true,

@@ -67,11 +67,11 @@ class Context:
         return time_of(self._run.now)
 
     def random(self) -> float:
-        """A number from 0 up to 1, which is the same in a replay. It follows from the call's id, so it is no secret."""
+        """A number from 0 up to 1, which is the same in a replay. It follows from the call's secret seed."""
         return (int.from_bytes(self._run.draw()[:8], "big") >> 11) / 2**53
 
     def uuid(self) -> uuid.UUID:
-        """A UUID of version 4, which is the same in a replay. It follows from the call's id, so it is no secret."""
+        """A UUID of version 4, which is the same in a replay. It follows from the call's secret seed."""
         return uuid.UUID(bytes=self._run.draw()[:16], version=4)
 
     def shielded(self) -> "Context":
@@ -207,7 +207,7 @@ class Context:
         operation = run.submit("effect", fields, lambda value: restore(value, hint, subject, run.read, effect))
         was_sent = run.operations > position
         if was_sent:
-            key = idempotency_key(run.id, name, self._effect_counts)
+            key = idempotency_key(run.scope, name, self._effect_counts)
             timeout = seconds_of(retry.timeout) if retry else _DEFAULT_TIMEOUT
             run.effects[position] = Effect(name, effect, arguments, hint, key, timeout, contextvars.copy_context())
             if eager_effects is not None and "started" in fields:
@@ -241,7 +241,7 @@ class Context:
     def signal(self, name: str, returns: Any = Any) -> Operation[Any]:
         """The first value that this call is sent under the name, before or after. Another type raises `Failed`.
 
-        Each wait for the name gets that value again. In a loop, use `receive`.
+        Each wait for the name gets that value again, so a loop makes the call stuck: use `receive`.
         """
         return self._wait_for("signal", _name("signal", name), returns, f"the value of the signal {name!r}")
 
@@ -262,7 +262,7 @@ class Context:
     def receive(self, name: str, returns: Any = Any) -> Operation[Any]:
         """Takes the oldest message that this call was sent under the name, or waits for one.
 
-        A wait that is dropped takes none. A message of another type is used up, and raises `Failed`.
+        A wait that is dropped or abandoned takes none. A message of another type is used up, and raises `Failed`.
         """
         return self._wait_for("receive", _name("message", name), returns, f"the message {name!r}")
 

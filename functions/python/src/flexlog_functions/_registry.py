@@ -107,5 +107,5 @@ class Registry:
 
     def manifest(self, is_streaming: bool) -> dict[str, Any]:
         functions = [definition.describe() for definition in self.definitions.values()]
-        manifest = {"protocol": 2, "sdk": SDK, "streaming": is_streaming, "functions": functions}
+        manifest = {"protocol": 2, "revision": 3, "sdk": SDK, "streaming": is_streaming, "functions": functions}
         return manifest if self.version is None else manifest | {"version": self.version}

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import hashlib
 from collections.abc import Callable, Coroutine, Generator
@@ -81,6 +82,46 @@ class Promise(Operation[T]):
         return f"{self._run.id}-{self._position}"
 
 
+class Receive(Operation[T]):
+    """A wait for a message. Once its waiters have left, as after `asyncio.wait`, it takes none until the next comes."""
+
+    _fields: dict[str, Any]
+    _waiters = 0
+    _is_suspended = False
+    _is_noticed = False
+
+    def add_done_callback(self, fn: Callable[[Any], object], /, *, context: Any = None) -> None:
+        self._resume()
+        self._waiters += 1
+        self._is_noticed = True
+        super().add_done_callback(fn, context=context or contextvars.copy_context())
+
+    def remove_done_callback(self, fn: Callable[[Any], object], /) -> int:
+        removed = super().remove_done_callback(fn)
+        self._waiters -= removed
+        self._run.deserted.append(self)
+        return removed
+
+    def done(self) -> bool:
+        self._resume()
+        self._is_noticed |= super().done()
+        return super().done()
+
+    def result(self) -> T:
+        self._is_noticed = True
+        return super().result()
+
+    def _suspend(self) -> None:
+        if not self._waiters and not super().done():
+            self._is_suspended = True
+            self._run.drop(self._position)
+
+    def _resume(self) -> None:
+        if self._is_suspended and not super().done():
+            self._is_suspended = False
+            self._run.begin(self, self._fields)
+
+
 class Run:
     """Takes a turn for the start and for each answer, and passes the lines of its messages to `emit`."""
 
@@ -103,6 +144,13 @@ class Run:
         self.is_over = False
         self._end_line: str | None = None
         self._seed: str | None = start.get("seed")
+        self._is_seeded = "scope" in start
+        """A call that began with an earlier worker or SDK keeps the rules of those."""
+        self.scope: str = start.get("scope", self.id)
+        """How the idempotency keys of its effects begin."""
+        self.deserted: list[Receive[Any]] = []
+        """The waits for messages that have lost a waiter in this turn."""
+        self._unawaited_messages: list[Receive[Any]] = []
         self._warnings: set[str] = set()
         self._received_signals: set[str] = set()
         self._unreadable: list[Exception] = []
@@ -160,7 +208,8 @@ class Run:
         """32 pseudorandom bytes. Calls in progress depend on this sequence, so it must never change."""
         self.check_caller()
         self._draws += 1
-        return self._digest(f"random {self._draws}")
+        source = self._seed if self._is_seeded else self.id
+        return hashlib.sha256(f"{source} random {self._draws}".encode()).digest()
 
     def check_caller(self) -> None:
         if asyncio._get_running_loop() is not self.loop:
@@ -172,7 +221,17 @@ class Run:
     def submit(self, kind: str, fields: dict[str, Any], decode: Decoder | None = None) -> Operation[Any]:
         """Begins an operation. In a discarded run it is never sent and never answered."""
         self.check_caller()
-        operation: Operation[Any] = (Promise if kind == "promise" else Operation)(self, kind, decode)
+        if kind == "receive" and self._is_seeded:
+            receive: Receive[Any] = Receive(self, kind, decode)
+            receive._fields = fields
+            return self.begin(receive, fields)
+        return self.begin((Promise if kind == "promise" else Operation)(self, kind, decode), fields)
+
+    def begin(self, operation: Operation[Any], fields: dict[str, Any]) -> Operation[Any]:
+        """Gives an operation the next position, and sends it."""
+        self.check_caller()
+        kind = operation._kind
+        operation._position = self.operations
         if self.is_over or self.has_returned:
             return operation
         cancellation = self.loop.cancellation
@@ -267,6 +326,8 @@ class Run:
         else:
             value = answer["done"]
             self.order.receive(value)
+            if isinstance(operation, Receive) and not operation._is_noticed:
+                self._unawaited_messages.append(operation)
             if operation._signal:
                 self._received_signals.add(operation._signal)
             try:
@@ -305,6 +366,8 @@ class Run:
         # That sets the loop's fault.
         with contextlib.suppress(Misuse):
             self.order.check_actions(self._actions_in_turn)
+        while self.deserted:
+            self.deserted.pop()._suspend()
         if self.loop.fault:
             self._report_bug(self.loop.fault)
         elif self._main.done():
@@ -339,6 +402,10 @@ class Run:
         line = dumps({"end": outcome})
         if excess := find_excess(line, f"the result of {self.function!r}"):
             line = dumps({"end": {"fail": error_to_json(Failed(excess))}})
+        # The worker gives these messages to another call, or reports them.
+        for receive in self._unawaited_messages:
+            if not receive._is_noticed:
+                self._emit(dumps({"drop": {"op": receive._position}}))
         self._end_line = line
         self.loop.discard()
         self._end_after_effects()

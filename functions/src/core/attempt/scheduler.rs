@@ -422,8 +422,9 @@ impl Scheduler {
         }
     }
 
+    /// A handler's function that has returned leaves its waits open.
     pub fn awaits_messages(&self) -> bool {
-        !self.message_waits.is_empty()
+        !self.message_waits.is_empty() && !self.stops_retries
     }
 
     /// The records that give the oldest wanted message to the first wait for it. They hold only directly after the

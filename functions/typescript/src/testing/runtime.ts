@@ -29,6 +29,14 @@ export interface NewCall {
   traceparent?: string | undefined;
 }
 
+/** A message that was sent to a call. */
+interface Letter {
+  name: string;
+  json: string;
+  isForKey: boolean;
+  isDropped?: boolean;
+}
+
 /** An operation whose answer has not been delivered. */
 interface Open {
   request: OperationRequest;
@@ -52,7 +60,8 @@ export class Call {
   /** The values as JSON, in the order of their arrival. */
   readonly signals = new Map<string, string>();
   /** Unread, and oldest first. */
-  readonly messages: { name: string; json: string }[] = [];
+  readonly messages: Letter[] = [];
+  readonly taken = new Map<number, Letter>();
   /** The calls that share this one's key, in order. The first one holds it. */
   queue: Call[] | undefined;
   /** Set once the call has begun. */
@@ -89,7 +98,9 @@ export class Runtime {
   readonly #scheduler: Scheduler;
   readonly #queues = new Map<string, Call[]>();
   /** The messages that had an idempotency key. */
-  readonly #sent = new Map<string, { call: Call; json: string }>();
+  readonly #sent = new Map<string, { call: Call; letter: Letter }>();
+  /** The messages that wait for the next call of a function and key. */
+  readonly #held = new Map<string, Letter[]>();
   readonly #isStrict: boolean;
 
   constructor(functions: readonly Definition[], scheduler: Scheduler, isStrict: boolean) {
@@ -140,8 +151,16 @@ export class Runtime {
     if (call.result !== undefined) return;
     const { function: name, key = null, input, traceparent } = call.request;
     const start = { function: name, version: 1, id: call.id, key, input, now: this.#scheduler.clock.now, traceparent };
-    call.journal = new Journal(this.#endpoint, { ...start, revision: REVISION }, this.#isStrict);
+    call.journal = new Journal(this.#endpoint, { ...start, revision: REVISION, scope: call.id }, this.#isStrict);
+    call.messages.unshift(...this.#heldFor(call).splice(0));
     await this.#apply(call, call.journal, await call.journal.step());
+  }
+
+  #heldFor({ request }: Call): Letter[] {
+    const name = JSON.stringify([request.function, request.key]);
+    const held = this.#held.get(name) ?? [];
+    this.#held.set(name, held);
+    return held;
   }
 
   /** Gives an open operation its answer. */
@@ -163,11 +182,12 @@ export class Runtime {
 
   /** A message is taken only as its answer is delivered, so that a wait that is dropped before takes none. */
   async #takeMessage(call: Call): Promise<void> {
-    for (const [index, { name, json }] of call.messages.entries()) {
-      const [open] = call.waitsOf("receive", name);
+    for (const [index, letter] of call.messages.entries()) {
+      const [open] = call.waitsOf("receive", letter.name);
       if (open === undefined || call.journal === undefined) continue;
       call.messages.splice(index, 1);
-      return this.#resume(call, call.journal, open, { done: JSON.parse(json) });
+      call.taken.set(open.request.op, letter);
+      return this.#resume(call, call.journal, open, { done: JSON.parse(letter.json) });
     }
   }
 
@@ -186,6 +206,8 @@ export class Runtime {
       } else if (reply.type === "drop") {
         call.open.get(reply.op)?.stop?.();
         call.open.delete(reply.op);
+        const unread = call.taken.get(reply.op);
+        if (unread !== undefined) call.messages.unshift(unread);
       } else if (reply.type === "end") {
         // No later step would replay the last turn.
         await journal.step();
@@ -278,7 +300,9 @@ export class Runtime {
     const call = [...this.calls.values()].find(isRecipient);
     const json = JSON.stringify(value);
     const identity = JSON.stringify([to, name, idempotencyKey]);
-    const earlier = kind === "signal" ? call && { call, json: call.signals.get(name) } : this.#sent.get(identity);
+    const sent = this.#sent.get(identity);
+    const kept = sent === undefined || sent.letter.isDropped ? undefined : { call: sent.call, json: sent.letter.json };
+    const earlier = kind === "signal" ? call && { call, json: call.signals.get(name) } : kept;
     if (earlier?.json === json) return earlier.call;
     if (earlier?.json) return new WorkerError(`${kind} '${name}' of call ${earlier.call.id} has another value`, 409);
     if (!call || call.result) return new WorkerError(`there is no unfinished call for ${kind} '${name}'`, 409);
@@ -291,8 +315,9 @@ export class Runtime {
     if (call.messages.length >= MAX_MESSAGES || bytes > MAX_MESSAGE_BYTES) {
       return new WorkerError(`call ${call.id} has too many unread messages: send it again later`, 429);
     }
-    call.messages.push({ name, json });
-    if (idempotencyKey !== undefined) this.#sent.set(identity, { call, json });
+    const letter = { name, json, isForKey: !("id" in to) };
+    call.messages.push(letter);
+    if (idempotencyKey !== undefined) this.#sent.set(identity, { call, letter });
     this.#scheduler.add(() => this.#takeMessage(call));
     return call;
   }
@@ -318,6 +343,10 @@ export class Runtime {
     call.result = result;
     for (const open of call.open.values()) open.stop?.();
     call.open.clear();
+    for (const letter of call.messages) {
+      if (letter.isForKey) this.#heldFor(call).push(letter);
+      else letter.isDropped = true;
+    }
     if (call.queue !== undefined) {
       const index = call.queue.indexOf(call);
       call.queue.splice(index, 1);

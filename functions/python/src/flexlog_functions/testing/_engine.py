@@ -59,6 +59,17 @@ class Wait:
 
 
 @dataclass(eq=False)
+class Letter:
+    """A message that was sent to a call."""
+
+    name: str
+    value: Any
+    size: int
+    is_for_key: bool
+    is_dropped: bool = False
+
+
+@dataclass(eq=False)
 class CallState:
     id: str
     function: str
@@ -72,9 +83,9 @@ class CallState:
     is_cancelling: bool = False
     """It was cancelled, and the function has not observed that yet."""
     signals: dict[str, Any] = field(default_factory=dict)
-    messages: list[tuple[str, Any]] = field(default_factory=list)
-    """The names and values of the unread ones, the oldest first."""
-    message_bytes: int = 0
+    messages: list[Letter] = field(default_factory=list)
+    """The unread ones, the oldest first."""
+    taken: dict[int, Letter] = field(default_factory=dict)
     has_returned: bool = False
     outcome: Message | None = None
     refusals: dict[int, str] = field(default_factory=dict)
@@ -90,8 +101,10 @@ class Engine:
         self.now = now
         self.warnings: list[str] = []
         self._is_strict = is_strict
-        self._sent_messages: dict[str, tuple[str, Any]] = {}
-        """The receiver and the value, by recipient, name and idempotency key."""
+        self._sent_messages: dict[str, tuple[str, Letter]] = {}
+        """The receiver and the message, by recipient, name and idempotency key."""
+        self._held: defaultdict[tuple[str, str | None], list[Letter]] = defaultdict(list)
+        """The messages that wait for the next call of a function and key."""
         self.calls: dict[str, CallState] = {}
         self.tables: defaultdict[str, dict[str, Any]] = defaultdict(dict)
         self.colors: defaultdict[str, list[Message]] = defaultdict(list)
@@ -170,7 +183,8 @@ class Engine:
     async def _begin(self, call: CallState) -> None:
         version = call.app._registry.version or 1
         start = {"function": call.function, "version": version, "id": call.id, "key": call.key, "input": call.input}
-        start |= {"now": self.now, "revision": REVISION, "seed": "test"}
+        start |= {"now": self.now, "revision": REVISION, "seed": call.id, "scope": call.id}
+        call.messages[:0] = self._held.pop((call.function, call.key), [])
         call.replayer = Replayer(call.app, start, functools.partial(self._warn, call))
         await self._take_turn(call, None)
 
@@ -204,6 +218,8 @@ class Engine:
                 call.is_cancelling = False
             elif kind == "unaware":
                 is_unaware = True
+            elif kind == "drop" and fields["op"] in call.taken:
+                call.messages.insert(0, call.taken.pop(fields["op"]))
             elif kind == "drop":
                 wait = call.waits.pop(fields["op"], None)
                 if wait and wait.callee and not wait.callee.replayer and wait.fields.get("after"):
@@ -273,19 +289,20 @@ class Engine:
         name, value = fields["name"], fields["value"]
         request = dumps([fields | {"value": None}, idempotency_key])
         if sent := self._sent_messages.get(request):
-            if not _is_same_json(sent[1], value):
+            if not _is_same_json(sent[1].value, value):
                 raise Refused(f"the idempotency key {idempotency_key!r} has another message: use a new key", 409)
-            return sent[0]
+            if not sent[1].is_dropped:
+                return sent[0]
         call = self._find_receiver(fields)
         if call.outcome:
             raise Refused(f"call {call.id} has ended, so it takes no message", 409)
-        size = len(dumps(value).encode())
-        if len(call.messages) >= _MAX_MESSAGES or call.message_bytes + size > _MAX_MESSAGE_BYTES:
+        letter = Letter(name, value, len(dumps(value).encode()), is_for_key="id" not in fields)
+        size = sum(each.size for each in call.messages) + letter.size
+        if len(call.messages) >= _MAX_MESSAGES or size > _MAX_MESSAGE_BYTES:
             raise Refused(f"call {call.id} has too many unread messages: send it again later", 429)
-        call.messages.append((name, value))
-        call.message_bytes += size
+        call.messages.append(letter)
         if idempotency_key is not None:
-            self._sent_messages[request] = call.id, value
+            self._sent_messages[request] = call.id, letter
         self._schedule_message(call)
         return call.id
 
@@ -297,11 +314,12 @@ class Engine:
     async def _deliver_message(self, call: CallState) -> None:
         """Takes the message in the same step as its turn, so that no wait is dropped in between."""
         waits = {wait.fields["name"]: op for op, wait in reversed(call.waits.items()) if wait.kind == "receive"}
-        for index, (name, value) in enumerate(call.messages):
-            if name in waits and not call.has_returned:
-                del call.messages[index], call.waits[waits[name]]
-                call.message_bytes -= len(dumps(value).encode())
-                await self._take_turn(call, {"op": waits[name], "done": value})
+        for index, letter in enumerate(call.messages):
+            if letter.name in waits and not call.has_returned:
+                op = waits[letter.name]
+                del call.messages[index], call.waits[op]
+                call.taken[op] = letter
+                await self._take_turn(call, {"op": op, "done": letter.value})
                 return
 
     def _find_receiver(self, fields: Message) -> CallState:
@@ -393,6 +411,11 @@ class Engine:
     def _end(self, call: CallState, outcome: Message) -> None:
         call.outcome = outcome
         call.waits.clear()
+        for letter in call.messages:
+            if letter.is_for_key:
+                self._held[call.function, call.key].append(letter)
+            else:
+                letter.is_dropped = True
         if call.lock and call in (queue := self._queues[call.lock]):
             held_key = queue[0] is call
             queue.remove(call)
