@@ -219,6 +219,7 @@ fn describe_journal(journal: &JournalInfo, times: bool) -> Vec<String> {
         lines.extend(labelled("error", operation.hidden_error()));
         lines.extend(labelled("stack", operation.stack.as_deref()));
     }
+    lines.extend(journal.unread.iter().map(|message| format!("unread  {}: {}", message.name, message.value)));
     lines.extend(journal.abridgement().map(|note| format!("  note  {note}")));
     if let Some(call) = ended.filter(|_| times || journal.summary.is_some()) {
         let name = name(&call.function, call.key.as_deref(), call.version);

@@ -98,9 +98,15 @@ pub(crate) struct SetConsumer {
     /// The most unfinished calls [default: 100].
     #[arg(long, value_name = "CALLS", value_parser = amount::count)]
     max_in_flight: Option<u64>,
-    /// Stop where records may have been lost, instead of reporting that and continuing.
+    /// Continue where records may have been lost, and count that as a gap.
     #[arg(long)]
+    skip_gaps: bool,
+    /// Stop there, which is the default.
+    #[arg(long, conflicts_with = "skip_gaps")]
     stop_at_gap: bool,
+    /// Pass a record that is too large for an input without its payload. By default its call is stuck.
+    #[arg(long)]
+    omit_large: bool,
     /// Append the records of calls that fail, throw or are killed to this color. A batch then has one record.
     #[arg(long, value_name = "COLOR")]
     dead_letter: Option<String>,
@@ -232,6 +238,7 @@ impl Definition for SetConsumer {
             "color": self.color, "function": self.function, "tag": self.tag, "from": self.from, "batch": self.batch,
             "order": self.order, "max_in_flight": self.max_in_flight, "stop_at_gap": self.stop_at_gap,
             "topic": self.topic, "dead_letter": self.dead_letter, "attempts": self.attempts,
+            "skip_gaps": self.skip_gaps.then_some(true), "omit_large": self.omit_large.then_some(true),
         });
         (&self.name, without_nulls(body))
     }
@@ -255,7 +262,7 @@ impl Definition for SetConsumer {
         }));
         lines.extend(consumer.dead_letter.as_ref().map(|color| format!("  dead letters go to {color}")));
         if info.omitted > 0 {
-            lines.push(format!("  {} records were too large, and were passed without their payloads", info.omitted));
+            lines.push(format!("  {} records were too large for an input", info.omitted));
         }
         lines.extend(info.last_gap.as_ref().map(|gap| format!("  {} gaps; the last: {gap}", info.gaps)));
         lines.extend(info.problem.as_ref().map(|why| format!("  PROBLEM: {why}")));

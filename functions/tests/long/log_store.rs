@@ -189,7 +189,7 @@ fn a_consumer_has_a_gap_only_if_its_color_is_restored_without_it() {
             let functions = worker.on(RECEIVE, async |_: Ctx, _: ConsumedRecord| Ok(())).start().await.unwrap();
             if functions.consumers().await.unwrap().is_empty() {
                 for color in COLORS {
-                    functions.set_consumer(color, Consumer::new(color, RECEIVE)).await.unwrap();
+                    functions.set_consumer(color, Consumer::new(color, RECEIVE).skip_gaps()).await.unwrap();
                 }
             }
             let gaps = async || {

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use flexlog_client::{Client, Record};
 use flexlog_functions::{
-    CallError, ConsumedRecord, Consumer, ConsumerInfo, Ctx, Error, Fun, Functions, Keyed, Mode, Order, Outgoing, Redb,
+    CallError, ConsumedRecord, Consumer, ConsumerInfo, Ctx, Error, Filter, Fun, Functions, Keyed, Mode, Order, Outgoing, Redb,
     Schedule, Table, Tick, Worker,
 };
 use flexlog_protocol::{SeqNum, Tag};
@@ -171,7 +171,7 @@ async fn a_call_gets_its_record_with_number_tags_time_and_trace() {
     cluster.append("before", &["z"]).await;
     let (worker, mut received) = receiving(cluster.worker());
     let consumer = Consumer::new("orders", RECEIVE).tag("z").start_at_end().max_in_flight(1);
-    let functions = worker.consumer("orders", consumer).start().await.unwrap();
+    let functions = worker.consumer("orders", consumer.clone()).start().await.unwrap();
 
     cluster.append("another tag", &["a"]).await;
     let number = cluster.append("grün", &["z", "a"]).await;
@@ -193,6 +193,11 @@ async fn a_call_gets_its_record_with_number_tags_time_and_trace() {
         cluster.append(vec![b'x'; bytes], &["z"]).await;
     }
     assert_eq!(next(&mut received).await.payload().unwrap().len(), 1_040_000);
+    consumer_when(&functions, |info| info.stuck == 1).await;
+    let stuck = functions.list(Filter::default()).await.unwrap().remove(0);
+    assert_has(&stuck.stuck.unwrap(), &["1048576 bytes", "--omit-large"]);
+    functions.set_consumer("orders", consumer.omit_large()).await.unwrap();
+    functions.retry(stuck.id, 1, None).await.unwrap();
     assert_eq!(next(&mut received).await.omitted, Some(1 << 20));
     let info = consumer_when(&functions, |info| info.records == 4).await;
     assert_eq!((info.omitted, info.gaps, info.lag_records), (1, 0, Some(0)));
@@ -227,7 +232,7 @@ async fn a_color_that_is_missing_trimmed_or_recreated_is_reported() {
     let cluster = Cluster::start().await;
     let (worker, mut received) = receiving(cluster.worker());
     let consumer = Consumer::new("orders", RECEIVE);
-    let functions = worker.consumer("orders", consumer.clone().stop_at_gap()).start().await.unwrap();
+    let functions = worker.consumer("orders", consumer.clone()).start().await.unwrap();
     let has_problem = async |part| {
         consumer_when(&functions, |info| info.problem.as_ref().is_some_and(|problem| problem.contains(part))).await
     };
@@ -239,7 +244,7 @@ async fn a_color_that_is_missing_trimmed_or_recreated_is_reported() {
     has_problem("there is no color 'orders'").await;
     let number = cluster.append("second", &[]).await;
     assert_eq!(has_problem("was recreated or restored").await.lag_records, Some(1));
-    functions.set_consumer("orders", consumer.clone()).await.unwrap();
+    functions.set_consumer("orders", consumer.clone().skip_gaps()).await.unwrap();
     assert_eq!(next(&mut received).await.text.unwrap(), "second");
     assert_eq!(consumer_when(&functions, |info| info.problem.is_none()).await.gaps, 1);
 
@@ -250,7 +255,7 @@ async fn a_color_that_is_missing_trimmed_or_recreated_is_reported() {
     functions.remove_consumer("orders").await.unwrap();
     cluster.append("third", &[]).await;
     cluster.client.color("orders").await.unwrap().trim(number).await.unwrap();
-    functions.set_consumer("orders", consumer.start_at(number)).await.unwrap();
+    functions.set_consumer("orders", consumer.start_at(number).skip_gaps()).await.unwrap();
     assert_eq!(next(&mut received).await.text.unwrap(), "third");
     let info = consumer_when(&functions, |info| info.gaps == 1).await;
     assert_has(&info.last_gap.unwrap(), &[&format!("was trimmed from {number} to {number}")]);

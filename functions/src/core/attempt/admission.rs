@@ -11,6 +11,7 @@ use crate::core::millis;
 use crate::core::record::{Answer, Event, Waiting};
 use crate::core::signals;
 use crate::core::status::Activity;
+use crate::core::triggers::input::check_whole;
 
 /// A cycle that forms after a call has joined a queue is broken by the call that closes it. One that lasts this long
 /// was closed by lowering a limit, and fails the calls in it.
@@ -28,6 +29,7 @@ impl Attempt {
         if journal.body.has_begun() {
             return Ok(());
         }
+        check_whole(journal)?;
         if let Some(delayed) = signals::delayed_caller(journal) {
             signals::inherit(&mut self.feed.journal, delayed).boxed().await?;
         }

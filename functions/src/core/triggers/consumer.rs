@@ -58,9 +58,15 @@ pub struct Consumer {
     /// The most unfinished calls; 100 by default.
     #[serde(default = "default_in_flight")]
     pub max_in_flight: usize,
-    /// Whether it stops where records may have been lost, instead of reporting that and continuing.
+    /// Whether it continues where records may have been lost. By default it stops there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_gaps: bool,
+    /// Only rules `skip_gaps` out. Workers of 0.1.3 stop at a gap only with it.
     #[serde(default)]
     pub stop_at_gap: bool,
+    /// Whether a record that is too large for an input arrives without its payload. By default its call is stuck.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub omit_large: bool,
     /// The color that gets the records of failed calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<String>,
@@ -112,7 +118,7 @@ pub struct ConsumedRecord {
     /// The payload, if it is not UTF-8, or if only this encoding fits into an input.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base64: Option<String>,
-    /// The size in bytes of a payload that is too large for an input.
+    /// With [`Consumer::omit_large`]: the size in bytes of a payload that is too large for an input.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub omitted: Option<usize>,
     /// The topic's name. Only a topic's consumer sets this and the following fields.
@@ -197,7 +203,7 @@ pub struct ConsumerInfo {
     pub lag_records: Option<u64>,
     /// The age of the oldest of them; 0 if there is none, and `None` if that is unknown.
     pub lag_seconds: Option<f64>,
-    /// Records that were passed without their payload, because it was too large.
+    /// Records that were too large for an input.
     pub omitted: u64,
     /// How often it has continued after records may have been lost.
     pub gaps: u64,
@@ -227,7 +233,9 @@ impl Consumer {
             batch: None,
             order: Order::None,
             max_in_flight: default_in_flight(),
+            skip_gaps: false,
             stop_at_gap: false,
+            omit_large: false,
             topic: None,
             dead_letter: None,
             attempts: None,
@@ -289,7 +297,19 @@ impl Consumer {
         Self { max_in_flight: calls, ..self }
     }
 
-    /// Stops where records may have been lost. It continues once it is set again without this option.
+    /// Continues where records may have been lost, and counts that as a gap.
+    #[must_use]
+    pub fn skip_gaps(self) -> Self {
+        Self { skip_gaps: true, ..self }
+    }
+
+    /// Passes a record that is too large for an input with [`ConsumedRecord::omitted`] in place of its payload.
+    #[must_use]
+    pub fn omit_large(self) -> Self {
+        Self { omit_large: true, ..self }
+    }
+
+    /// Stops where records may have been lost, which is the default.
     #[must_use]
     pub fn stop_at_gap(self) -> Self {
         Self { stop_at_gap: true, ..self }
@@ -311,6 +331,9 @@ impl Consumer {
         }
         if !(1..=MAX_IN_FLIGHT).contains(&self.max_in_flight) {
             return Err(format!("invalid number of calls in flight {}: use 1 to {MAX_IN_FLIGHT}", self.max_in_flight));
+        }
+        if self.skip_gaps && self.stop_at_gap {
+            return Err("a consumer cannot both skip gaps and stop at them: give one of the options".to_owned());
         }
         self.check_topic()?;
         self.check_dead_letter(application)

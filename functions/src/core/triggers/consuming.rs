@@ -205,7 +205,7 @@ impl Task<'_> {
                 None if partition == 0 => return Err(Halt::Problem(missing_color(&self.consumer.color))),
                 None => self.missing.push_back(partition),
             }
-            if self.consumer.stop_at_gap && !gaps.is_empty() {
+            if !self.consumer.skip_gaps && !gaps.is_empty() {
                 break;
             }
         }
@@ -290,8 +290,8 @@ impl Task<'_> {
 
     /// Counts a gap, or halts before the position after it is committed.
     fn report_gap(&mut self, gap: String) -> Result<(), Halt> {
-        if self.consumer.stop_at_gap {
-            return Err(Halt::Problem(format!("{gap}. To continue, set the consumer again without stopping at gaps")));
+        if !self.consumer.skip_gaps {
+            return Err(Halt::Problem(format!("{gap}. To go on without those, set the consumer again with --skip-gaps")));
         }
         tracing::error!(consumer = self.name, gap, "a consumer continues after a gap");
         self.positions.progress.gaps += 1;
@@ -334,7 +334,7 @@ impl Task<'_> {
             calls.push(self.trigger.new_call(batch.digest, &self.consumer.function, batch.key, input, trace));
         }
         for number in &round.omitted {
-            tracing::warn!(consumer = self.name, %number, "a record is too large, and is passed without its payload");
+            tracing::warn!(consumer = self.name, %number, "a record is too large for an input");
         }
         let progress = &mut self.positions.progress;
         progress.records += round.records;

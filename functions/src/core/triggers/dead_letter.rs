@@ -11,9 +11,9 @@ use flexlog_protocol::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::consumer::{ConsumedRecord, Consumer};
+use super::consumer::Consumer;
 use super::definition::{Setting, prefix, random_id};
-use super::input::to_outgoing;
+use super::input::{parse_records, to_outgoing};
 use crate::core::calling::NewCall;
 use crate::core::journal::{BARRIER, Journal, Stop};
 use crate::core::json::{decode, encode};
@@ -98,8 +98,7 @@ pub(in crate::core) fn start(journal: &Journal, error: &Error) -> Result<Option<
 /// The code of [`DEAD_LETTER`].
 pub(in crate::core) async fn run(ctx: Ctx, input: String) -> Answer {
     let letter: Letter = decode(&input)?;
-    let json = letter.records.get();
-    let records: Vec<ConsumedRecord> = if json.starts_with('[') { decode(json)? } else { vec![decode(json)?] };
+    let records = parse_records(letter.records.get())?;
     let mut letters = Vec::new();
     for record in &records {
         let mut outgoing = to_outgoing(record);

@@ -12,12 +12,15 @@ use flexlog_protocol::{Record, SeqNum};
 use serde::{Deserialize, Serialize};
 
 use super::consumer::{ConsumedRecord, Consumer};
-use super::definition::encode;
+use super::dead_letter::DEAD_LETTER;
+use super::definition::{Setting, encode, prefix};
 use super::environment::time_of;
 use super::round::MAX_INPUT_BYTES;
-use crate::Outgoing;
 use crate::core::calling::CallError;
+use crate::core::journal::{Journal, Stop};
+use crate::core::json::decode;
 use crate::core::record::{hash, preview};
+use crate::{Error, Outgoing};
 
 const KAFKA_PREFIX: &str = "kafka.";
 const KEY_HEADER: &str = "kafka.key";
@@ -131,6 +134,32 @@ pub(super) fn input_of(
         return Ok((json, true));
     }
     Ok((encode(&ConsumedRecord { key: None, key_base64: None, headers: None, ..input })?, true))
+}
+
+/// Stops a consumer's call whose input lacks a payload, unless the consumer has asked for that.
+pub(in crate::core) fn check_whole(journal: &Journal) -> Result<(), Stop> {
+    let (init, json) = (&journal.head.init, &journal.body.input);
+    // Within a text, quotes are escaped.
+    if !init.options.is_triggered || init.function == DEAD_LETTER || !json.contains(r#","omitted":"#) {
+        return Ok(());
+    }
+    let records = parse_records(json).unwrap_or_default();
+    let Some((record, bytes)) = records.iter().find_map(|record| Some((record, record.omitted?))) else { return Ok(()) };
+    let settings = journal.engine.settings(&prefix::<Consumer>());
+    let mut consumers = settings.iter().filter_map(|(_, json)| serde_json::from_str::<Setting<Consumer>>(json).ok());
+    if consumers.any(|consumer| consumer.ids().contains(&journal.id) && consumer.definition.omit_large) {
+        return Ok(());
+    }
+    Err(Stop::Stuck(format!(
+        "record {} of color '{}' is too large for an input, with a payload of {bytes} bytes: let the function read it \
+         by its number, set the consumer with --omit-large, and retry the call; or kill the call",
+        record.number, record.color
+    )))
+}
+
+/// The records in the input of a consumer's call.
+pub(super) fn parse_records(json: &str) -> Result<Vec<ConsumedRecord>, Error> {
+    if json.starts_with('[') { decode(json) } else { Ok(vec![decode(json)?]) }
 }
 
 /// The record that an input was made from, as far as a function can append it.

@@ -136,7 +136,7 @@ fn each_record_starts_one_call_whatever_fails_and_none_after_the_removal() {
 
 fn with_trims(rig: &mut Rig) -> Checked {
     let mut fleet = Fleet::new(rig);
-    fleet.set_consumer(&Consumer::named("color", PLAIN).max_in_flight(3))?;
+    fleet.set_consumer(&Consumer::named("color", PLAIN).max_in_flight(3).skip_gaps())?;
     fleet.pass_with(8000, |fleet| {
         fleet.disturb();
         fleet.append(if fleet.random_below(80) == 0 { fleet.random_below(12) } else { 0 });
@@ -167,14 +167,14 @@ fn calm(script: fn(&mut Rig) -> Checked) {
 }
 
 #[test]
-fn a_consumer_stops_at_a_gap_if_asked_until_it_is_set_again() {
+fn a_consumer_stops_at_a_gap_until_it_is_set_to_skip_it() {
     calm(|rig| {
         let mut fleet = Fleet::new(rig);
         fleet.append(4);
         // What is trimmed before the consumer exists is no gap.
         fleet.cluster.change(|state| state.trimmed = 2);
         let consumer = Consumer::named("color", PLAIN);
-        fleet.set_consumer(&consumer.clone().stop_at_gap())?;
+        fleet.set_consumer(&consumer)?;
         fleet.drain()?;
         fleet.append(4);
         fleet.cluster.change(|state| state.trimmed = 6);
@@ -182,7 +182,7 @@ fn a_consumer_stops_at_a_gap_if_asked_until_it_is_set_again() {
         fleet.pass(3000);
         let info = fleet.consumer()?;
         same((fleet.consumed()?, info.lag_records, info.lag_seconds >= Some(3.0)), (vec![2, 3], Some(2), true))?;
-        fleet.set_consumer(&consumer)?;
+        fleet.set_consumer(&consumer.skip_gaps())?;
         same((fleet.drain()?.gaps, fleet.consumed()?), (1, vec![2, 3, 6, 7]))
     });
 }
@@ -205,7 +205,7 @@ fn a_consumer_waits_for_a_missing_or_forbidden_color_and_reports_a_new_one() {
     calm(|rig| {
         let mut fleet = Fleet::new(rig);
         fleet.cluster.change(|state| state.id = None);
-        fleet.set_consumer(&Consumer::named("color", PLAIN).start_at_end())?;
+        fleet.set_consumer(&Consumer::named("color", PLAIN).start_at_end().skip_gaps())?;
         fleet.has_problem("there is no color 'color'")?;
         fleet.cluster.change(|state| state.id = Some(1));
         fleet.append(2);

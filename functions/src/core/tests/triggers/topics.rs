@@ -91,7 +91,7 @@ fn positions_survive_in_a_checkpoint_and_a_recreated_topic_is_one_gap() {
             let mut sent = ByKey::new();
             fleet.grow(40);
             fleet.produce(&mut ByKey::new(), 39, "before its start");
-            fleet.set_consumer(&Consumer::named("color", KEYED).topic().start_at_end())?;
+            fleet.set_consumer(&Consumer::named("color", KEYED).topic().start_at_end().skip_gaps())?;
             fleet.pass(3000);
             fleet.outage(1000);
             fleet.produce(&mut sent, 39, "");
