@@ -19,7 +19,7 @@ CASES_WITHOUT_KILLS: list[Case] = []
 NEVER = 3600
 CANCELLED = {"fail": "cancelled"}
 # FNV-1a of the effects' names.
-HASHES = {"mail": "ec90e52e", "foobar": "bf9cf968"}
+HASHES = {"mail": 0xEC90E52E, "foobar": 0xBF9CF968}
 
 
 def case(function: Case) -> Case:
@@ -128,9 +128,12 @@ def sends_and_delayed_calls(driver: Driver) -> None:
 def each_effect_has_its_own_key(driver: Driver) -> None:
     call = driver.start(seq(do("id"), effect("mail"), do("all", steps=[effect("foobar"), effect("mail")])))
     assert driver.result(call) == [call, "mail", ["foobar", "mail"]]
+    # The call has an idempotency key, which another application may get too.
+    salt = int(driver.reports.of("mail")[0].once.split("-")[1], 16) ^ HASHES["mail"]
+    assert salt != 0
     for name, count in ("mail", 2), ("foobar", 1):
         keys = [report.once for report in driver.reports.of(name)]
-        assert set(keys) == {f"{call}-{HASHES[name]}-{index}" for index in range(count)}
+        assert set(keys) == {f"{call}-{HASHES[name] ^ salt:08x}-{index}" for index in range(count)}
         assert driver.is_killing or len(keys) == count
 
 
@@ -207,6 +210,15 @@ def every_wait_for_a_signal_gets_its_first_value(driver: Driver) -> None:
     call = driver.start(seq(do("signal", name="a"), do("signal", name="a")))
     driver.signal(call, "a", 7)
     assert driver.result(call) == [7, 7]
+
+
+@case_without_kills
+def a_loop_over_a_signal_is_stuck_before_its_second_effect(driver: Driver) -> None:
+    call = driver.start(seq(*[do("signal", name="a"), effect("credit")] * 25))
+    driver.signal(call, "a", 7)
+    with pytest.raises(Stuck, match="in a loop"):
+        driver.result(call)
+    assert_attempts(driver, "credit", 1)
 
 
 @case

@@ -82,8 +82,8 @@ struct Shared {
     hazards: Arc<Hazards>,
     /// See [`Ctx::seed`].
     seed: Option<u128>,
-    /// See [`Ctx::scope`].
-    scope: Option<Id>,
+    /// See [`Ctx::salt`].
+    salt: Option<u32>,
     /// The context that this call hands on.
     trace: Option<Trace>,
     status: Status,
@@ -105,7 +105,7 @@ impl Ctx {
         let seed = engine.secret().map(|secret| hash(&["seed", &secret, &id.to_string()]));
         // Only an id that follows from an idempotency key is the same in other applications.
         let is_shared = head.init.options.input_hash != 0;
-        let scope = || if is_shared { Id(engine.secret_hash("scope", &id.to_string())) } else { id };
+        let salt = || if is_shared { engine.secret_hash("salt", "") as u32 } else { 0 };
         Self {
             call: Arc::new(Shared {
                 id,
@@ -114,7 +114,7 @@ impl Ctx {
                 is_triggered: head.init.options.is_triggered,
                 hazards: Arc::clone(&engine.hazards),
                 seed,
-                scope: head.init.options.is_seeded.then(scope),
+                salt: head.init.options.is_seeded.then(salt),
                 trace,
                 status,
                 host,
@@ -286,10 +286,10 @@ impl Ctx {
         self.call.seed
     }
 
-    /// How the idempotency keys of its effects begin. `None`: the call is not
-    /// [seeded](super::record::Options::is_seeded), so those and its random values follow from its id.
-    pub(crate) fn scope(&self) -> Option<Id> {
-        self.call.scope
+    /// Tells the idempotency keys of its effects from those of other applications. `None`: the call is not
+    /// [seeded](super::record::Options::is_seeded), so those and its random values follow from its id alone.
+    pub(crate) fn salt(&self) -> Option<u32> {
+        self.call.salt
     }
 
     /// Whether a schedule or a consumer started this call.
@@ -340,7 +340,7 @@ impl Ctx {
     pub fn random(&self) -> u64 {
         let mut mailbox = self.mailbox();
         mailbox.draws += 1;
-        let source = self.call.scope.and(self.call.seed).map_or(self.call.id, Id);
+        let source = self.call.salt.and(self.call.seed).map_or(self.call.id, Id);
         hash(&["random", &source.to_string(), &mailbox.draws.to_string()]) as u64
     }
 }

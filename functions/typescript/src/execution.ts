@@ -382,7 +382,7 @@ export class Execution implements Owner {
   receive<T>(fields: string, isShielded: boolean): Pending<T> {
     const submit = () => this.submit<T>("receive", fields, isShielded);
     const operation = submit();
-    if (this.start.scope !== undefined) operation.renew = submit;
+    if (this.start.salt !== undefined) operation.renew = submit;
     return operation;
   }
 
@@ -398,13 +398,13 @@ export class Execution implements Owner {
   #addEffect(op: number, effect: Effect, isUnaware: boolean): string {
     const { name } = effect;
     this.#listener.onEffect?.(effect);
-    const hash = fnv1a(name);
+    const hash = fnv1a(name) ^ (this.start.salt ?? 0);
     const count = this.#effectsByHash.get(hash) ?? 0;
     this.#effectsByHash.set(hash, count + 1);
     effect.isReused = usedCode.has(effect.code);
     if (count > 0) usedCode.add(effect.code);
     if (this.#isEager && !isUnaware && !effect.isLimited && this.mayRetry(op) && !this.#order.isRepeat(effect)) {
-      const order = { op, name, number: 1, once: `${this.start.scope ?? this.start.id}-${hex32(hash)}-${count}` };
+      const order = { op, name, number: 1, once: `${this.start.id}-${hex32(hash)}-${count}` };
       this.#candidates.push({ order, lineIndex: this.#lines.length });
     }
     if (!this.#order.add(op, effect) && effect.arguments === undefined) {
@@ -438,7 +438,7 @@ export class Execution implements Owner {
 
   random(): Random {
     this.mayAct();
-    const { id, scope, seed = id } = this.start;
-    return (this.#random ??= new Random(scope === undefined ? id : seed));
+    const { id, salt, seed = id } = this.start;
+    return (this.#random ??= new Random(salt === undefined ? id : seed));
   }
 }

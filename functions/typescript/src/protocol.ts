@@ -35,8 +35,8 @@ export interface Start {
   now: number;
   /** A secret that is the same in each replay. */
   seed?: string;
-  /** How the keys of its effects begin. A call that began with an earlier worker or SDK has none, and their rules. */
-  scope?: string;
+  /** Goes into the keys of its effects. A call that began with an earlier worker or SDK has none, and their rules. */
+  salt?: number;
   traceparent?: string | null;
   /** Whether a schedule or consumer started the call. */
   triggered?: boolean | null;

@@ -207,7 +207,7 @@ class Context:
         operation = run.submit("effect", fields, lambda value: restore(value, hint, subject, run.read, effect))
         was_sent = run.operations > position
         if was_sent:
-            key = idempotency_key(run.scope, name, self._effect_counts)
+            key = idempotency_key(run.id, name, self._effect_counts, run.salt)
             timeout = seconds_of(retry.timeout) if retry else _DEFAULT_TIMEOUT
             run.effects[position] = Effect(name, effect, arguments, hint, key, timeout, contextvars.copy_context())
             if eager_effects is not None and "started" in fields:

@@ -42,9 +42,9 @@ def current_attempt() -> Attempt:
         raise Misuse("current_attempt() is used outside an effect: call it in code that `ctx.run` runs") from None
 
 
-def idempotency_key(call: str, name: str, earlier: dict[int, int]) -> str:
+def idempotency_key(call: str, name: str, earlier: dict[int, int], salt: int = 0) -> str:
     """The key of the call's next effect. `earlier` counts its effects by the hashes of their names."""
-    digest = _fnv1a(name)
+    digest = _fnv1a(name) ^ salt
     count = earlier.get(digest, 0)
     earlier[digest] = count + 1
     return f"{call}-{digest:08x}-{count}"

@@ -144,10 +144,10 @@ class Run:
         self.is_over = False
         self._end_line: str | None = None
         self._seed: str | None = start.get("seed")
-        self._is_seeded = "scope" in start
+        self._is_seeded = "salt" in start
         """A call that began with an earlier worker or SDK keeps the rules of those."""
-        self.scope: str = start.get("scope", self.id)
-        """How the idempotency keys of its effects begin."""
+        self.salt: int = start.get("salt", 0)
+        """Tells the idempotency keys of its effects from those of other applications."""
         self.deserted: list[Receive[Any]] = []
         """The waits for messages that have lost a waiter in this turn."""
         self._unawaited_messages: list[Receive[Any]] = []

@@ -505,10 +505,10 @@ impl Replay {
         if by_position {
             return format!("{}-{position}", self.ctx.id());
         }
-        let hash = fnv1a(name);
+        let hash = fnv1a(name) ^ self.ctx.salt().unwrap_or_default();
         let count = self.effects.entry(hash).or_default();
         *count += 1;
-        format!("{}-{hash:08x}-{}", self.ctx.scope().unwrap_or(self.ctx.id()), *count - 1)
+        format!("{}-{hash:08x}-{}", self.ctx.id(), *count - 1)
     }
 
     /// Fails if the journal has an open operation that the function has not made.

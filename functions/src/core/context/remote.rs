@@ -94,7 +94,7 @@ impl Ctx {
     pub(crate) fn abandon(&self, position: u32) {
         let mut mailbox = self.mailbox();
         // A handler of an earlier revision may also drop the winner of a race.
-        if !mailbox.expects(position) && self.scope().is_some() {
+        if !mailbox.expects(position) && self.salt().is_some() {
             mailbox.unread.insert(position);
         }
         mailbox.abandon(position);

@@ -58,7 +58,7 @@ fn a_call_that_begins_beside_an_older_worker_keeps_the_values_of_its_id() {
         for id in [old, new] {
             rig.signal(id, Event::Answered { position: 1, answer: Ok("0".to_owned()) })?;
             same(rig.end(id)? == Ok(vec![drawn_from(id), 0]), id == old)?;
-            same(rig.keys_of_effects(id)[0].starts_with(&id.to_string()), id == old)?;
+            same(rig.keys_of_effects(id) == [format!("{id}-6e6e8d54-0")], id == old)?;
         }
         Ok(())
     });

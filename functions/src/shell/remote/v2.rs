@@ -31,7 +31,7 @@ use crate::Ctx;
 use crate::core::context::{Delivery, Effect, Reporter, Request, Try};
 use crate::core::record::Answer;
 
-/// The revision of the protocol. It has added the `scope` of a call.
+/// The revision of the protocol. It has added the `salt` of a call.
 pub(in crate::shell) const REVISION: u32 = 3;
 /// How long a handler that has just answered may take to answer within a stream.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

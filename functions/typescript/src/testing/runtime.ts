@@ -151,7 +151,7 @@ export class Runtime {
     if (call.result !== undefined) return;
     const { function: name, key = null, input, traceparent } = call.request;
     const start = { function: name, version: 1, id: call.id, key, input, now: this.#scheduler.clock.now, traceparent };
-    call.journal = new Journal(this.#endpoint, { ...start, revision: REVISION, scope: call.id }, this.#isStrict);
+    call.journal = new Journal(this.#endpoint, { ...start, revision: REVISION, salt: 0 }, this.#isStrict);
     call.messages.unshift(...this.#heldFor(call).splice(0));
     await this.#apply(call, call.journal, await call.journal.step());
   }

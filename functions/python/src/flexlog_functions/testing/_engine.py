@@ -183,7 +183,7 @@ class Engine:
     async def _begin(self, call: CallState) -> None:
         version = call.app._registry.version or 1
         start = {"function": call.function, "version": version, "id": call.id, "key": call.key, "input": call.input}
-        start |= {"now": self.now, "revision": REVISION, "seed": call.id, "scope": call.id}
+        start |= {"now": self.now, "revision": REVISION, "seed": call.id, "salt": 0}
         call.messages[:0] = self._held.pop((call.function, call.key), [])
         call.replayer = Replayer(call.app, start, functools.partial(self._warn, call))
         await self._take_turn(call, None)

@@ -23,11 +23,11 @@ pub(super) fn start(ctx: &Ctx, function: &str, version: u32, input: &str) -> Str
     let now = crate::shell::remote::now(ctx);
     let trace = ctx.traceparent().map(|parent| format!(r#","traceparent":{}"#, quoted(&parent))).unwrap_or_default();
     let seed = ctx.seed().map(|seed| format!(r#","seed":"{seed:032x}""#)).unwrap_or_default();
-    let scope = ctx.scope().map(|scope| format!(r#","scope":"{scope}""#)).unwrap_or_default();
+    let salt = ctx.salt().map(|salt| format!(r#","salt":{salt}"#)).unwrap_or_default();
     let revision = super::REVISION;
     let triggered = if ctx.is_triggered() { r#","triggered":true"# } else { "" };
     on_one_line(format!(
-        r#"{{"start":{{"function":{function},"version":{version},"id":"{id}","key":{key},"input":{input},"now":{now},"revision":{revision}{seed}{scope}{trace}{triggered}}}}}"#
+        r#"{{"start":{{"function":{function},"version":{version},"id":"{id}","key":{key},"input":{input},"now":{now},"revision":{revision}{seed}{salt}{trace}{triggered}}}}}"#
     ))
 }
 
