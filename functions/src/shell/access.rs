@@ -29,6 +29,7 @@ use flexlog_service::http::origin::{Policy, is_on_loopback};
 use self::tokens::{Principal, Tokens};
 use super::functions::Functions;
 use super::http::Refusal;
+use super::http::late::Received;
 use crate::{Error, Id, Worker};
 
 /// The settings of a [`Worker`].
@@ -132,6 +133,7 @@ impl Action {
 pub(super) struct Caller {
     /// `None`: the worker requires no tokens.
     principal: Option<Arc<Principal>>,
+    pub received: Received,
 }
 
 /// Marks the requests to [`Functions::serve`] with its address. That server also has the program's own routes, so the
@@ -156,10 +158,11 @@ impl FromRequestParts<Functions> for Caller {
     type Rejection = Refusal;
 
     async fn from_request_parts(request: &mut Parts, functions: &Functions) -> Result<Self, Refusal> {
+        let received = Received::now(&functions.serving.freezes);
         check_listener(request, functions)?;
         check_origin(request, &functions.http.policy)?;
-        let Some(tokens) = &functions.access.tokens else { return Ok(Self { principal: None }) };
-        Ok(Self { principal: Some(tokens.principal(&token(&request.headers)?).await?) })
+        let Some(tokens) = &functions.access.tokens else { return Ok(Self { principal: None, received }) };
+        Ok(Self { principal: Some(tokens.principal(&token(&request.headers)?).await?), received })
     }
 }
 

@@ -61,7 +61,9 @@ async fn guard(
     next: Next,
 ) -> Result<Response, Refusal> {
     caller.require_admin(&functions, request.method())?;
-    functions.or_unavailable(async { Ok(next.run(request).await) }).await
+    let is_change = !request.method().is_safe();
+    let response = functions.or_unavailable(async { Ok(next.run(request).await) });
+    if is_change { caller.received.change(response).await } else { response.await }
 }
 
 async fn show(State(functions): State<Functions>, Path(id): Path<String>) -> Result<Json<JournalInfo>, Refusal> {

@@ -1,5 +1,6 @@
 //! The routes for callers, which are documented at [`Functions::routes`].
 
+pub(super) mod late;
 mod refusal;
 pub(super) mod request;
 pub(super) mod waiting;
@@ -47,13 +48,6 @@ pub(super) fn part(text: &str) -> impl std::fmt::Display {
     utf8_percent_encode(text, RESERVED)
 }
 
-/// Runs `work` to its end even if the client disconnects, which drops the request's own future.
-pub(super) async fn detached<T: Send + 'static>(
-    work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
-) -> Result<T, Refusal> {
-    tokio::spawn(work).await.map_err(|error| CallError::Stopped(error.to_string()))?
-}
-
 pub(super) async fn not_allowed(method: Method, uri: Uri) -> Refusal {
     let why = format!("{method} {} is not allowed: functions are called by POST", uri.path());
     Refusal::new(StatusCode::METHOD_NOT_ALLOWED, why)
@@ -88,7 +82,7 @@ async fn call(
     request: Request,
 ) -> Result<Response, Refusal> {
     caller.require_for_function(functions, Action::Call, &function)?;
-    let (listener, waits) = detached(start(functions.clone(), function, key, request)).await?;
+    let (listener, waits) = caller.received.clone().detached(start(functions.clone(), function, key, request)).await?;
     if waits { result_response(functions, listener).await } else { Ok(accepted(functions, listener.id)) }
 }
 
@@ -194,7 +188,7 @@ async fn cancel(
         caller.require_for_call(&functions, Action::Call, id).await?;
         Ok(functions.engine.cancel_unfinished(id).await?)
     };
-    functions.or_unavailable(cancel).await?;
+    caller.received.clone().change(functions.or_unavailable(cancel)).await?;
     Ok(accepted(&functions, id))
 }
 
@@ -229,11 +223,12 @@ async fn promise(
 ) -> Result<Response, Refusal> {
     let promise: PromiseId = path?.0.parse().map_err(bad)?;
     let is_strict = request::is_strict(&uri)?;
+    let received = caller.received.clone();
     let resolved = async move {
         let body = json_body(body).await?;
         functions.or_unavailable(resolve(&functions, caller, promise, body)).await
     };
-    match detached(resolved).await?.map(Ignored::why) {
+    match received.detached(resolved).await?.map(Ignored::why) {
         None => Ok(StatusCode::NO_CONTENT.into_response()),
         Some(why) if is_strict => {
             let why = format!("the answer to {promise} is ignored: {why}. See `flexlog-functions show {}`", promise.id);
@@ -251,11 +246,12 @@ async fn signal(
 ) -> Result<Response, Refusal> {
     let Path((function, key, name)) = path?;
     let to = recipient_in_path(&functions, function, key)?;
+    let received = caller.received.clone();
     let sent = async move {
         let value = json_body(body).await?;
         functions.or_unavailable(send_signal(&functions, caller, to, name, value)).await
     };
-    let id = detached(sent).await?;
+    let id = received.detached(sent).await?;
     Ok(Json(json!({ "id": id.to_string() })).into_response())
 }
 

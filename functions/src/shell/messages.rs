@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::access::Caller;
 use super::functions::Functions;
 use super::http::request::{idempotency_key, invalid_json, json_body};
-use super::http::{Refusal, bad, detached, recipient_in_path, require_for_recipient};
+use super::http::{Refusal, bad, recipient_in_path, require_for_recipient};
 use crate::core::json::encode;
 use crate::{CallError, Error, Id, Recipient};
 
@@ -46,6 +46,7 @@ pub(super) async fn send_by_path(
 ) -> Result<Json<Value>, Refusal> {
     let Path((function, key, name)) = path?;
     let to = recipient_in_path(&functions, function, key)?;
+    let received = caller.received.clone();
     let sent = async move {
         let value = json_body(body).await?;
         let key = idempotency_key(&headers)?;
@@ -55,7 +56,7 @@ pub(super) async fn send_by_path(
         };
         functions.or_unavailable(send).await
     };
-    Ok(Json(json!({ "id": detached(sent).await?.to_string() })))
+    Ok(Json(json!({ "id": received.detached(sent).await?.to_string() })))
 }
 
 /// A message for the call `id`, or for that of `function` with `key`. The value is JSON text.

@@ -3,12 +3,14 @@
 mod signals;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::serve::ListenerExt as _;
 use axum::{Extension, Router};
 use flexlog_protocol::SeqNum;
+use flexlog_service::http::freeze::Freezes;
 use flexlog_service::http::health;
 use flexlog_service::http::server::{self, Config};
 use futures::FutureExt;
@@ -20,6 +22,7 @@ use super::functions::Functions;
 use super::http::waiting::BlockerCache;
 use super::http::{call_route, not_allowed};
 use super::traces::Exporter;
+use crate::core::Host;
 use crate::{Error, Worker};
 
 /// Concurrent searches of ended calls. Each takes one of the subscriptions that the worker's connection may have.
@@ -43,14 +46,20 @@ pub(super) struct Serving {
     pub options: Options,
     pub blockers: BlockerCache,
     pub searches: Semaphore,
+    pub freezes: Arc<Freezes>,
     exporter: Option<Exporter>,
     drained: OnceCell<()>,
 }
 
 impl Serving {
-    pub fn new(options: Options, exporter: Option<Exporter>) -> Self {
+    pub fn new(options: Options, exporter: Option<Exporter>, host: &dyn Host) -> Self {
+        let freezes = Arc::new(Freezes::default());
+        let watched = Arc::clone(&freezes);
+        host.spawn(Box::pin(async move {
+            watched.watch().await;
+        }));
         let searches = Semaphore::new(MAX_SEARCHES);
-        Self { options, blockers: BlockerCache::default(), searches, exporter, drained: OnceCell::new() }
+        Self { options, blockers: BlockerCache::default(), searches, freezes, exporter, drained: OnceCell::new() }
     }
 
     pub fn exports_traces(&self) -> bool {

@@ -247,7 +247,8 @@ impl Worker {
             engine.bind_store(is_in_log, self.may_rebuild_store).await.map_err(Error::of)?;
         }
         let life = Arc::new(Life { engine: Arc::clone(&engine), _resources: resources });
-        let serving = Arc::new(Serving::new(self.serving, traces::start(&engine, &application, self.traces)?));
+        let serving =
+            Arc::new(Serving::new(self.serving, traces::start(&engine, &application, self.traces)?, &*engine.host));
         engine.launch().await.map_err(Error::of)?;
         engine.load_secret().await.map_err(Error::of)?;
         for (function, limits) in &self.limits {

@@ -1,5 +1,7 @@
 //! Workers that get SIGTERM, and workers whose log or store stops answering.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -49,6 +51,51 @@ async fn sigterm_lets_an_effect_finish_so_that_it_runs_once() {
     assert!(first.wait().0.success());
     assert_eq!(pay(worker(data.path(), &url).address(), ""), Some((200, "7".to_owned())));
     assert_eq!(tries.load(Ordering::SeqCst), 1);
+}
+
+#[test]
+fn a_worker_drops_the_changes_that_have_waited_while_it_was_frozen() {
+    let data = memory_folder();
+    let frozen = worker(data.path(), "http://127.0.0.1:1/");
+    let address = frozen.address().to_owned();
+    let mut started = None;
+    until("a call starts", || {
+        started = ask(&address, "POST /pay?wait=no&after=1h", &["Idempotency-Key: 1"], b"").filter(|it| it.0 == 202);
+        started.is_some()
+    });
+    let call: Value = serde_json::from_str(&started.unwrap().1).unwrap();
+    let id = call["id"].as_str().unwrap();
+    let requests = [
+        ("POST /pay?wait=no".to_owned(), "1"),
+        (format!("POST /calls/{id}/signals/a"), "1"),
+        (format!("POST /calls/{id}/messages/a"), "1"),
+        (format!("POST /promises/{id}-0"), r#"{"done":1}"#),
+        (format!("POST /calls/{id}/cancel"), ""),
+        (format!("POST /_/calls/{id}"), r#""kill""#),
+        ("PUT /_/schedules/a".to_owned(), r#"{"cron":"@daily","function":"pay"}"#),
+    ];
+
+    frozen.signal(Signal::STOP);
+    let state = format!("/proc/{}/status", frozen.id());
+    until("the worker is frozen", || std::fs::read_to_string(&state).unwrap().contains("(stopped)"));
+    let streams = requests.each_ref().map(|(request, body)| {
+        let mut stream = TcpStream::connect(&address).unwrap();
+        let headers = "Host: localhost\r\nConnection: close\r\nContent-Type: application/json";
+        write!(stream, "{request} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+        stream
+    });
+    // The length of the freeze.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    frozen.signal(Signal::CONT);
+
+    for (mut stream, (request, _)) in streams.into_iter().zip(&requests) {
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 503") && response.contains("was paused"), "{request}: {response}");
+    }
+    let list = |path: &str| serde_json::from_str::<Vec<Value>>(&ask(&address, path, &[], b"").unwrap().1).unwrap();
+    assert_eq!([list("GET /_/calls").len(), list("GET /_/schedules").len()], [1, 0]);
+    assert_eq!(list("GET /_/calls")[0]["id"], id);
 }
 
 /// Runs itself as the program, since signal handlers belong to a whole process.

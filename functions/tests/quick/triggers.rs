@@ -9,8 +9,8 @@ use std::process::Command;
 
 use flexlog_client::{Client, Record};
 use flexlog_functions::{
-    CallError, ConsumedRecord, Consumer, ConsumerInfo, Ctx, Error, Filter, Fun, Functions, Keyed, Mode, Order, Outgoing, Redb,
-    Schedule, Table, Tick, Worker,
+    CallError, ConsumedRecord, Consumer, ConsumerInfo, Ctx, Error, Filter, Fun, Functions, Keyed, Mode, Order,
+    Outgoing, Redb, Schedule, Table, Tick, Worker,
 };
 use flexlog_protocol::{SeqNum, Tag};
 use flexlog_server::embedded::Embedded;
@@ -259,6 +259,24 @@ async fn a_color_that_is_missing_trimmed_or_recreated_is_reported() {
     assert_eq!(next(&mut received).await.text.unwrap(), "third");
     let info = consumer_when(&functions, |info| info.gaps == 1).await;
     assert_has(&info.last_gap.unwrap(), &[&format!("was trimmed from {number} to {number}")]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trim_of_its_tag_is_a_gap_only_above_the_start_of_a_consumer() {
+    let cluster = Cluster::start().await;
+    let trimmed = cluster.append("first", &["a"]).await;
+    cluster.append("second", &["a"]).await;
+    cluster.client.color("orders").await.unwrap().tag(Tag::new("a").unwrap()).trim(trimmed).await.unwrap();
+    let (worker, mut received) = receiving(cluster.worker());
+    let consumer = Consumer::new("orders", RECEIVE).tag("a");
+    let functions = worker.consumer("orders", consumer.clone()).start().await.unwrap();
+    assert_eq!(next(&mut received).await.text.unwrap(), "second");
+
+    functions.remove_consumer("orders").await.unwrap();
+    functions.set_consumer("orders", consumer.start_at(trimmed)).await.unwrap();
+    let info = consumer_when(&functions, |info| info.problem.is_some()).await;
+    assert_has(&info.problem.unwrap(), &["was trimmed", "--skip-gaps"]);
+    assert_eq!(info.records, 0);
 }
 
 #[derive(Serialize, Deserialize)]

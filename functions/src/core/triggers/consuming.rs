@@ -291,7 +291,9 @@ impl Task<'_> {
     /// Counts a gap, or halts before the position after it is committed.
     fn report_gap(&mut self, gap: String) -> Result<(), Halt> {
         if !self.consumer.skip_gaps {
-            return Err(Halt::Problem(format!("{gap}. To go on without those, set the consumer again with --skip-gaps")));
+            return Err(Halt::Problem(format!(
+                "{gap}. To go on without those, set the consumer again with --skip-gaps"
+            )));
         }
         tracing::error!(consumer = self.name, gap, "a consumer continues after a gap");
         self.positions.progress.gaps += 1;

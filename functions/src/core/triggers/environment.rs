@@ -63,7 +63,7 @@ pub(crate) trait Source: Send + Sync {
     /// color counts if the same run restored the application: the position is then of the same cut.
     async fn is_same(&self, saved: SourceId) -> Result<bool, CallError>;
 
-    /// From the first number above the trim point to the tail, or to the oldest open transaction.
+    /// From the first number above the trim point of the color or the tag to the tail, or to the oldest open transaction.
     async fn extent(&self) -> Result<Range<SeqNum>, CallError>;
 
     /// Whether the tail is at or above this position. Open transactions count.
@@ -80,7 +80,7 @@ pub(crate) trait Source: Send + Sync {
 
 pub(crate) enum SourceEvent {
     Record(SeqNum, Record),
-    /// The color is trimmed up to and including this number.
+    /// The color or the tag is trimmed up to and including this number.
     Trimmed(SeqNum),
     /// Every record below this number was delivered.
     Progress(SeqNum),

@@ -144,7 +144,9 @@ pub(in crate::core) fn check_whole(journal: &Journal) -> Result<(), Stop> {
         return Ok(());
     }
     let records = parse_records(json).unwrap_or_default();
-    let Some((record, bytes)) = records.iter().find_map(|record| Some((record, record.omitted?))) else { return Ok(()) };
+    let Some((record, bytes)) = records.iter().find_map(|record| Some((record, record.omitted?))) else {
+        return Ok(());
+    };
     let settings = journal.engine.settings(&prefix::<Consumer>());
     let mut consumers = settings.iter().filter_map(|(_, json)| serde_json::from_str::<Setting<Consumer>>(json).ok());
     if consumers.any(|consumer| consumer.ids().contains(&journal.id) && consumer.definition.omit_large) {

@@ -78,9 +78,7 @@ impl Environment for Cluster {
 
     async fn source(&self, color: &str, tag: Option<Tag>) -> Result<Option<Box<dyn Source>>, CallError> {
         match self.client.existing_color(color).await {
-            Ok(uncommitted) => {
-                Ok(Some(Box::new(Records { cluster: self.clone(), log: uncommitted.committed(), uncommitted, tag })))
-            }
+            Ok(log) => Ok(Some(Box::new(Records { cluster: self.clone(), uncommitted: log.uncommitted(), log, tag }))),
             Err(error) if error.is_no_such_color() => Ok(None),
             Err(error) => Err(failure(error.is_retryable(), &error)),
         }
@@ -112,7 +110,11 @@ impl Source for Records {
     }
 
     async fn extent(&self) -> Result<Range<SeqNum>, CallError> {
-        let start = match self.uncommitted.read_next(SeqNum::MIN).await.map_err(read_failure)? {
+        let first = match &self.tag {
+            Some(tag) => self.uncommitted.tag(tag.clone()).read_next(SeqNum::MIN).await,
+            None => self.uncommitted.read_next(SeqNum::MIN).await,
+        };
+        let start = match first.map_err(read_failure)? {
             NextOutcome::Trimmed { point } => point.above(),
             NextOutcome::Record { .. } | NextOutcome::NotYet { .. } => SeqNum::MIN,
         };
