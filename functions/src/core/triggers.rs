@@ -12,7 +12,7 @@ mod cursor;
 pub(crate) mod dead_letter;
 pub(super) mod definition;
 pub(crate) mod environment;
-pub(crate) pub(super) mod input;
+pub(crate) mod input;
 mod merge;
 mod metrics;
 mod positions;
