@@ -8,6 +8,7 @@ import { builtinModule, environmentVariable } from "./shared/environment.js";
 export type TokenSource = () => string | Promise<string>;
 
 interface Files {
+  existsSync(path: string): boolean;
   readFileSync(path: string): Uint8Array;
 }
 
@@ -20,6 +21,16 @@ const ENCODINGS = new Map([
   ["fffe", "utf-16le"],
   ["feff", "utf-16be"],
 ]);
+
+const MIN_SECRET_LENGTH = 16;
+const FILE_ENDING = /[./](crt|json|key|pem|secret|token|txt)$/;
+
+/** Whether an absolute path has a missing part that may be the token itself, which no message may show. */
+function mayBeToken(files: Files, path: string): boolean {
+  let existing = path;
+  while (existing !== "" && !files.existsSync(existing)) existing = existing.replace(/[/\\]?[^/\\]*$/, "");
+  return path.length - existing.length > MIN_SECRET_LENGTH && !FILE_ENDING.test(path);
+}
 
 function validated(token: string): string {
   const trimmed = checkText(token, "the token").trim();
@@ -37,6 +48,9 @@ function readToken(files: Files, path: string): string {
     if (values.length > 1) throw new Error(`it has ${values.length} lines with a value`);
     return validated(values[0] ?? "");
   } catch (cause) {
+    if (mayBeToken(files, path)) {
+      throw new TypeError("FLEXLOG_TOKEN_FILE names no file: correct it, or give the token itself as FLEXLOG_TOKEN");
+    }
     const step = "Set FLEXLOG_TOKEN_FILE to a UTF-8 file with one token, and start comments with #";
     throw new TypeError(`cannot use the token file ${path}: ${messageOf(cause)}. ${step}`, { cause });
   }

@@ -43,7 +43,12 @@ test("the token comes from the environment, or from a file that editors write an
 
   const file = join(folder(), "token");
   setVariable(t, "FLEXLOG_TOKEN", "wrong");
-  setVariable(t, "FLEXLOG_TOKEN_FILE", file);
+  setVariable(t, "FLEXLOG_TOKEN_FILE", old);
+  assert.throws(
+    () => new Client(),
+    (error: Error) => !error.message.includes(old) && error.cause === undefined,
+  );
+  process.env.FLEXLOG_TOKEN_FILE = file;
   assert.throws(() => new Client(), /cannot use the token file .*ENOENT/);
   writeFileSync(file, "one\r\ntwo");
   assert.throws(() => new Client(), /2 lines with a value/);

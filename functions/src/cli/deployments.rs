@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use flexlog_functions::{Deployed, Deployment, Fun, Keyed, Worker};
+use flexlog_protocol::small_file::secret_path;
 use flexlog_service::escape;
 use flexlog_text::encoding::read_secret;
 use serde::de::IgnoredAny;
@@ -169,7 +170,7 @@ impl HandlerArgs {
 
     fn signing_key(&self) -> Result<Option<String>, String> {
         if let Some(file) = &self.signing_key_file {
-            let unreadable = |why| format!("cannot read {}: {why}. Correct --signing-key-file", file.display());
+            let unreadable = |why| format!("cannot read {}: {why}. Correct --signing-key-file", secret_path(file));
             return read_secret(file).map(Some).map_err(unreadable);
         }
         flexlog_service::variables::credential(KEY_VARIABLE)
