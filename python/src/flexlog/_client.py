@@ -71,7 +71,8 @@ class AsyncClient:
         Each color must be on one shard. The options are as for `append`.
         """
         request = append_request("/v1/atomic", [], idempotency_key, self._idempotent, traceparent)
-        request.json = {"parts": [{"color": name, "records": batch_to_json(records)} for name, records in parts.items()]}
+        batches = [{"color": name, "records": batch_to_json(records)} for name, records in parts.items()]
+        request.json = {"parts": batches}
         return dict(zip(parts, map(numbers_of, (await self._connection.call(request))["parts"]), strict=True))
 
     async def status(self) -> dict[str, Any]:

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use flexlog_protocol::limits::{BASE_TAGS, MAX_TAG_BYTES};
 use flexlog_protocol::quota::{KEY_PREFIX, PRODUCER_PREFIX};
 use flexlog_protocol::transaction::producer_of_hold;
-use flexlog_protocol::{Record, SeqNum};
+use flexlog_protocol::{Compaction, Record, SeqNum};
 use serde::{Deserialize, Serialize};
 
 use super::consumer::{ConsumedRecord, Consumer};
@@ -70,6 +70,20 @@ fn is_internal(tag: &[u8]) -> bool {
 /// The tags that the record's writer chose.
 pub(super) fn tags_of(record: &Record) -> impl Iterator<Item = String> {
     record.tags().iter().filter(|tag| !is_internal(tag.as_bytes())).map(|tag| escaped(tag.as_bytes()))
+}
+
+/// Gives a record of a compacted color its key and its tombstone as Kafka's too, as consumers of a topic read them. A
+/// record that has no space for these headers stays as it is.
+pub(crate) fn with_kafka_key(record: Record, policy: Option<&Compaction>) -> Record {
+    let Some(policy) = policy else { return record };
+    let lacks = |name: &str| record.headers().all(|(own, _)| own != name);
+    let key = policy.key(&record).filter(|_| lacks(KEY_HEADER)).map(|key| (KEY_HEADER, Some(key)));
+    let tombstone = (policy.is_tombstone(&record) && lacks(NULL_HEADER)).then_some((NULL_HEADER, None));
+    if key.is_none() && tombstone.is_none() {
+        return record;
+    }
+    let mapped = record.clone().with_headers(record.headers().chain(key).chain(tombstone));
+    mapped.unwrap_or(record)
 }
 
 /// The record's Kafka key as that of a call; empty if it has none.

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use flexlog_client::{Client, ColorError, Event, FeedOptions, Log, NextOutcome, PrevOutcome, ReadError};
 use flexlog_protocol::labels::{KAFKA_PARTITIONS, MAX_KAFKA_PARTITIONS, RestoredFrom};
-use flexlog_protocol::{SeqNum, Tag};
+use flexlog_protocol::{Compaction, SeqNum, Tag};
 use flexlog_text::spelling::nearest;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt};
 use jiff::tz::TimeZone;
 
 use crate::CallError;
 use crate::core::record::Id;
 use crate::core::trace::Trace;
 use crate::core::triggers::environment::{Backlog, Environment, Source, SourceEvent, SourceId, time_of};
+use crate::core::triggers::input::with_kafka_key;
 use crate::shell::traces;
 
 /// A tag's backlog is counted up to this many records. Beyond them every record of the color counts.
@@ -126,16 +127,24 @@ impl Source for Records {
     }
 
     fn follow(&self, from: SeqNum) -> BoxStream<'static, Result<SourceEvent, String>> {
-        let subscription = match &self.tag {
-            Some(tag) => self.log.tag(tag.clone()).subscribe(from),
-            None => self.log.subscribe(from),
+        let (log, tag) = (self.log.clone(), self.tag.clone());
+        let subscribed = async move {
+            let labels = log.labels().await.map_err(|error| error.to_string())?;
+            // An invalid policy compacts nothing.
+            let policy = Compaction::of(&labels).unwrap_or_default();
+            let subscription = match tag {
+                Some(tag) => log.tag(tag).subscribe(from),
+                None => log.subscribe(from),
+            };
+            Ok::<_, String>(subscription.map(move |event| match event.map_err(|error| error.to_string())? {
+                Event::Record { number, record } => {
+                    Ok(SourceEvent::Record(number, with_kafka_key(record, policy.as_ref())))
+                }
+                Event::Trimmed { point } => Ok(SourceEvent::Trimmed(point)),
+                Event::Progress { upto } => Ok(SourceEvent::Progress(upto)),
+            }))
         };
-        let events = subscription.map(|event| match event.map_err(|error| error.to_string())? {
-            Event::Record { number, record } => Ok(SourceEvent::Record(number, record)),
-            Event::Trimmed { point } => Ok(SourceEvent::Trimmed(point)),
-            Event::Progress { upto } => Ok(SourceEvent::Progress(upto)),
-        });
-        events.boxed()
+        subscribed.try_flatten_stream().boxed()
     }
 
     async fn backlog(&self, from: SeqNum) -> Result<Backlog, CallError> {

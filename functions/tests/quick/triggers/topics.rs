@@ -71,3 +71,15 @@ async fn a_dead_letter_has_the_records_key_and_headers_and_the_error() {
     let circular = Consumer::new("orders", PARSE).topic().dead_letter("orders/1");
     assert!(functions.set_consumer("a", circular).await.unwrap_err().to_string().contains("choose another"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compacted_color_has_the_keys_and_tombstones_of_its_policy() {
+    let cluster = Cluster::start().await;
+    let (log, policy) = (cluster.client.color("orders").await.unwrap(), flexlog_client::Compaction::default());
+    log.set_compaction(Some(&policy)).await.unwrap();
+    log.append_record(policy.record("ann", None).unwrap()).await.unwrap();
+    let (worker, mut received) = receiving(cluster.worker());
+    let _functions = worker.consumer("orders", Consumer::new("orders", RECEIVE).topic()).start().await.unwrap();
+    let record = next(&mut received).await;
+    assert_eq!((record.key.as_deref(), record.tombstone), (Some("ann"), true));
+}
