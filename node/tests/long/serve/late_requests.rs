@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 
 use flexlog_client::{Client, ClientConnection};
 use flexlog_protocol::access::AccessRequest;
-use flexlog_protocol::api::{Answer, BoundChange, Failure, Placement, Request, RetentionChange};
+use flexlog_protocol::api::{Answer, BoundChange, Failure, NewColor, Placement, Request, Retention, RetentionChange};
 use flexlog_protocol::labels::{LabelRequest, Labels};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::turn;
@@ -147,7 +147,9 @@ async fn colors(rig: &mut Rig) {
     let labels = |request| Request::Labels { id: ID, request: Box::new(request) };
     let some = Labels::from([("team".to_owned(), "shop".to_owned())]);
     let create = LabelRequest::Create { name: "a".into(), placement: Placement::default(), labels: some.clone() };
-    for request in [lookup(Some(Placement::default()), 0), labels(create)] {
+    let (placement, retention) = (Placement::default(), Retention::default());
+    let color = Box::new(NewColor { name: "a".into(), placement, retention, labels: some.clone(), creator: 1 });
+    for request in [lookup(Some(Placement::default()), 0), labels(create), Request::CreateColor { id: ID, color }] {
         rig.change(request).await;
         assert!(rig.client.delete_color("a").await.unwrap());
         rig.deliver().await;

@@ -3,9 +3,12 @@
 use super::*;
 
 const UNKNOWN_TOPIC: i16 = 3;
+const NOT_ENOUGH_REPLICAS: i16 = 19;
 const TOPIC_ALREADY_EXISTS: i16 = 36;
+const INVALID_REPLICATION_FACTOR: i16 = 38;
+const INVALID_CONFIG: i16 = 40;
 const POLICY_VIOLATION: i16 = 44;
-const INVALID_RECORD: i16 = 87;
+const MIN_IN_SYNC: &str = "min.insync.replicas";
 
 fn create(kafka: &mut Kafka, name: &str, partitions: i32) -> i16 {
     let topic = create_topics_request::CreatableTopic::default().with_name(s(name)).with_num_partitions(partitions);
@@ -194,12 +197,64 @@ fn the_first_request_after_a_recreation_elsewhere_finds_the_new_topic() {
 }
 
 #[test]
-fn a_key_that_compaction_would_ignore_is_refused() {
+fn keys_and_tombstones_are_the_same_by_every_port() {
     let up = Up::start();
-    up.server.run(&["color", "create", "t", "--compact"]);
+    up.server.run(&["color", "create", "t", "--compact", "--min-lag", "1h"]);
+    up.server.run_with(&["append", "t", "--key-separator", "="], b"ada=London\n");
+    up.server.run_with(&["append", "t", "--tombstones"], b"ada\n");
     let mut kafka = up.with_topic();
-    assert_eq!(kafka.produce("t", keyed_batch(NO_PRODUCER, &[("k".to_owned(), None)])), Err(INVALID_RECORD));
-    assert_eq!(kafka.produce("t", batch(NO_PRODUCER, ["no key"])), Ok(0));
+    let produced = [("bob".to_owned(), Some("Paris".to_owned())), ("bob".to_owned(), None)];
+    assert_eq!(kafka.produce("t", keyed_batch(NO_PRODUCER, &produced)), Ok(2));
+    assert_eq!(kafka.produce("t", batch(NO_PRODUCER, ["no key"])), Ok(4));
+
+    let mut fetched = Vec::new();
+    while fetched.len() < 5 {
+        let mut response = kafka.call(12, &fetch_request("t", fetched.len() as i64));
+        let mut bytes = response.responses[0].partitions[0].records.take().unwrap();
+        let batches = kafka_protocol::records::RecordBatchDecoder::decode_all(&mut bytes).unwrap();
+        for record in batches.into_iter().flat_map(|batch| batch.records) {
+            let [key, value] = [record.key, record.value].map(|it| it.map_or("-".into(), |it| flexlog_testkit::text(&it)));
+            fetched.push(format!("{key}={value} {}", record.headers.len()));
+        }
+    }
+    assert_eq!(fetched, ["ada=London 1", "ada=- 2", "bob=Paris 0", "bob=- 0", "-=no key 0"]);
+    let stored = flexlog_testkit::json_lines(&up.server.run(&["read", "t", "--json"]));
+    let names = stored[3]["headers"].as_array().unwrap().iter().map(|header| header["name"].as_str().unwrap());
+    assert_eq!(Vec::from_iter(names), ["key", "kafka.key", "kafka.null", "tombstone"]);
+}
+
+#[test]
+fn only_a_request_to_create_a_topic_gives_it_a_retention() {
+    let up = Up::start();
+    let mut kafka = up.with_topic();
+    assert_eq!(create(&mut kafka, "explicit", 1), 0);
+    assert_eq!(["t", "explicit"].map(|name| retention(&mut kafka, name)), ["-1", "604800000"]);
+    assert!(up.server.run(&["color", "create", "t"]).contains("kept until trimmed"));
+}
+
+#[test]
+fn a_topic_cannot_ask_for_more_copies_than_it_gets() {
+    use create_topics_request::{CreatableTopic, CreatableTopicConfig};
+    use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+
+    // Three replicas, of which two must acknowledge.
+    let up = Up::start();
+    let mut kafka = up.connect();
+    for (factor, min_in_sync, code) in [(4, "1", INVALID_REPLICATION_FACTOR), (3, "3", INVALID_CONFIG), (3, "2", 0)] {
+        let setting = CreatableTopicConfig::default().with_name(s(MIN_IN_SYNC)).with_value(Some(s(min_in_sync)));
+        let topic = CreatableTopic::default().with_name(s("t")).with_num_partitions(1).with_configs(vec![setting]);
+        let request = CreateTopicsRequest::default().with_topics(vec![topic.with_replication_factor(factor)]);
+        assert_eq!(kafka.call(6, &request).topics[0].error_code, code);
+    }
+    let setting = AlterableConfig::default().with_name(s(MIN_IN_SYNC)).with_value(Some(s("3")));
+    let topic = AlterConfigsResource::default().with_resource_type(2).with_resource_name(s("t"));
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![topic.with_configs(vec![setting])]);
+    assert_eq!(kafka.call(1, &request).responses[0].error_code, INVALID_CONFIG);
+    assert_eq!(kafka.produce("t", batch(NO_PRODUCER, ["enough"])), Ok(0));
+
+    // Such a setting can come from the backup of a larger cluster.
+    up.server.run(&["color", "create", "restored", "--label", "kafka.config.min.insync.replicas=4"]);
+    assert_eq!(kafka.produce("restored", batch(NO_PRODUCER, ["too few"])), Err(NOT_ENOUGH_REPLICAS));
 }
 
 #[test]
