@@ -35,6 +35,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("node/tests/long/chaos.rs", "how long faults last and how far apart they are, drawn from the seed"),
     ("node/tests/long/chaos/backups.rs", "how far apart backups are, drawn from the seed"),
     ("node/tests/long/chaos/changes.rs", "how far apart changes and kills are, drawn from the seed"),
+    ("node/tests/long/http/late.rs", "how long a freeze lasts"),
     ("node/tests/long/serve/chaos.rs", "how long faults last, drawn from the seed"),
     ("node/tests/long/serve/chaos/product.rs", "the pace of clients and the moments of kills, drawn from the seed"),
     ("node/tests/long/monitoring/scrape.rs", "the pace of a scraper, which asks until it has its answer"),

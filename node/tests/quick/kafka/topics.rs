@@ -213,7 +213,8 @@ fn keys_and_tombstones_are_the_same_by_every_port() {
         let mut bytes = response.responses[0].partitions[0].records.take().unwrap();
         let batches = kafka_protocol::records::RecordBatchDecoder::decode_all(&mut bytes).unwrap();
         for record in batches.into_iter().flat_map(|batch| batch.records) {
-            let [key, value] = [record.key, record.value].map(|it| it.map_or("-".into(), |it| flexlog_testkit::text(&it)));
+            let [key, value] =
+                [record.key, record.value].map(|it| it.map_or("-".into(), |it| flexlog_testkit::text(&it)));
             fetched.push(format!("{key}={value} {}", record.headers.len()));
         }
     }
