@@ -43,7 +43,11 @@ fn one_in(random: &mut Seeded, count: u64) -> bool {
 }
 
 fn pause(random: &mut Seeded, most_millis: u64) {
-    thread::sleep(Duration::from_millis(random.below(most_millis)));
+    pause_between(random, 0, most_millis);
+}
+
+fn pause_between(random: &mut Seeded, least_millis: u64, most_millis: u64) {
+    thread::sleep(Duration::from_millis(least_millis + random.below(most_millis - least_millis)));
 }
 
 /// Ignores poison, so that only the first failure is reported.

@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::thread;
-use std::time::Duration;
 
 use flexlog_testkit::nodes::name;
 use flexlog_testkit::{Seeded, binary};
@@ -18,7 +17,7 @@ use crate::serve::chaos::product::features::{Feature, Step};
 use crate::serve::chaos::product::readers::{Read, Reader};
 use crate::serve::chaos::product::records::{Item, TAGS};
 use crate::serve::chaos::product::writers::{Failure, TRANSACTIONAL_ID, Writer};
-use crate::serve::chaos::product::{NAMES, Round, one_in, pause, pick};
+use crate::serve::chaos::product::{NAMES, Round, one_in, pause, pause_between, pick};
 
 /// The features that are used during a fault.
 const DISTURBED: [Feature; 14] = [
@@ -44,7 +43,7 @@ const FILLED_BYTES: u64 = 28 << 20;
 /// Several times the appends that fit into that space and an area.
 const MAX_FILLING_APPENDS: usize = 1000;
 /// A node notices a freeze of this length.
-const LONG_FREEZE: Duration = Duration::from_secs(2);
+const LONG_FREEZE_MILLIS: u64 = 2000;
 
 impl Round<'_> {
     pub(super) fn crash(&self, step: &Step, random: &mut Seeded) {
@@ -101,10 +100,7 @@ impl Round<'_> {
         for (connection, request) in connections.iter_mut().zip(&requests) {
             connection.write_frame(request).unwrap();
         }
-        if is_long {
-            thread::sleep(LONG_FREEZE);
-        }
-        pause(timing, 4000);
+        pause_between(timing, if is_long { LONG_FREEZE_MILLIS } else { 0 }, 5000);
         nodes.thaw(node);
         cluster.note(format!("thawed {}", name(node)));
         for mut connection in connections {
