@@ -93,7 +93,7 @@ apis! {
     DescribeCluster = 60, 0..=1, flexible 0;
     DescribeProducers = 61, 0..=0, flexible 0;
     DescribeTransactions = 65, 0..=0, flexible 0;
-    ListTransactions = 66, 0..=1, flexible 0;
+    ListTransactions = 66, 0..=2, flexible 0;
     ConsumerGroupHeartbeat = 68, 0..=1, flexible 0;
     DescribeTopicPartitions = 75, 0..=0, flexible 0;
 }

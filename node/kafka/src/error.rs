@@ -74,6 +74,7 @@ impl Code {
     pub const UNKNOWN_TOPIC_ID: Self = Self(100);
     pub const TRANSACTIONAL_ID_NOT_FOUND: Self = Self(105);
     pub const MISMATCHED_ENDPOINT_TYPE: Self = Self(114);
+    pub const INVALID_REGULAR_EXPRESSION: Self = Self(128);
 
     pub fn because(self, message: impl Display) -> Error {
         Error { code: self, message: message.to_string() }

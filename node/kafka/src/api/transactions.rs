@@ -4,6 +4,8 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use flexlog_protocol::transaction::{hold_of, producer_of_hold};
+use regex_lite::RegexBuilder;
+use tokio::task::spawn_blocking;
 
 use super::{each, each_partition, unique};
 use crate::Right;
@@ -15,7 +17,11 @@ use crate::producer::random_id;
 use crate::record::NO_TIMESTAMP;
 use crate::session::Session;
 use crate::transaction::state::{Outcome, PHASES, Producer, Transaction};
+use crate::transaction::table::Stored;
 use crate::wire::{ByTopic, Decoded, Reader, Writer};
+
+/// The size of a compiled pattern, which bounds the time for each byte of an id.
+const MAX_PATTERN_BYTES: usize = 32 << 10;
 
 /// Gives an error the code that a client knows, which has `PRODUCER_FENCED` from the version `since` on.
 fn for_version<T>(outcome: Result<T>, w: &Writer, since: i16) -> Result<T> {
@@ -94,26 +100,51 @@ pub(super) async fn end(session: &Session, r: &mut Reader, w: &mut Writer) -> De
     Ok(())
 }
 
+/// An id with its producer and its state's name.
+type Listed = (String, i64, &'static str);
+
+/// Keeps the ids that a regular expression matches as a whole. That would delay all other connections.
+async fn matching(pattern: String, mut listed: Vec<Listed>) -> Result<Vec<Listed>> {
+    let filter = move || {
+        let compile = |pattern: &str| RegexBuilder::new(pattern).size_limit(MAX_PATTERN_BYTES).build();
+        // Alone it must be valid too, or its parentheses could pair with these.
+        let whole = compile(&pattern).and_then(|_| compile(&format!("^(?:{pattern})$"))).map_err(|error| {
+            Code::INVALID_REGULAR_EXPRESSION.because(format_args!("correct the pattern of transactional ids: {error}"))
+        })?;
+        listed.retain(|(id, ..)| whole.is_match(id));
+        Ok(listed)
+    };
+    spawn_blocking(filter).await.map_err(|error| Code::COORDINATOR_LOAD_IN_PROGRESS.because(error))?
+}
+
 /// Lists the ids that this gateway coordinates: clients ask every broker.
 pub(super) async fn list(session: &Session, r: &mut Reader, w: &mut Writer) -> Decoded<()> {
     let states = HashSet::<String>::from_iter(r.values(Reader::string)?);
     let producers = HashSet::<i64>::from_iter(r.values(Reader::i64)?);
     let min_age = r.since(1, Reader::i64)?.unwrap_or(-1);
+    let pattern = r.since(2, Reader::nullable_string)?.flatten().filter(|pattern| !pattern.is_empty());
     let store = &session.gateway.groups.store;
     // Java's client retries only on this code.
     let outcome = store.catch_up().await.map_err(|error| Code::COORDINATOR_LOAD_IN_PROGRESS.because(error.message));
-    let (state, now, is_coordinated) = (store.state(), unix_millis(), session.gateway.coordinated());
+    let (now, is_coordinated) = (unix_millis(), session.gateway.coordinated());
     let is_wanted = |it: &Transaction| {
         (states.is_empty() || states.contains(it.phase.name()))
             && (producers.is_empty() || producers.contains(&it.producer.id))
             && (min_age < 0 || now.saturating_sub(it.started_at) > min_age)
     };
-    let listed = Vec::from_iter(state.transactions.all().filter(|(id, stored)| {
-        is_wanted(&stored.transaction) && is_coordinated(id) && session.may_use_id(Right::Describe, id, &stored.owner)
-    }));
+    let mut listed = Vec::new();
+    for (id, Stored { transaction, owner, .. }) in store.state().transactions.all() {
+        if is_wanted(transaction) && is_coordinated(id) && session.may_use_id(Right::Describe, id, owner) {
+            listed.push((id.clone(), transaction.producer.id, transaction.phase.name()));
+        }
+    }
+    let outcome = match (outcome, pattern) {
+        (Ok(()), Some(pattern)) => matching(pattern, listed).await,
+        (outcome, _) => outcome.map(|()| listed),
+    };
     let unknown = Vec::from_iter(states.iter().filter(|name| PHASES.iter().all(|(_, known)| known != name)));
     w.throttle(0).code(&outcome).values(unknown, |w, name| w.string(name));
-    w.array(listed, |w, (id, it)| w.string(id).i64(it.transaction.producer.id).string(it.transaction.phase.name()));
+    w.array(outcome.unwrap_or_default(), |w, (id, producer, state)| w.string(&id).i64(producer).string(state));
     Ok(())
 }
 

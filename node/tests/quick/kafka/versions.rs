@@ -267,6 +267,11 @@ impl Tour {
                 it.transaction_states[0].producer_id == first && it.unknown_state_filters == [s::<StrBytes>("Other")]
             },
         );
+        for (pattern, listed) in [("i.|other", Ok(1)), ("i", Ok(0)), ("", Ok(1)), ("i)(d", Err(128))] {
+            let request = ListTransactionsRequest::default().with_transactional_id_pattern(Some(s(pattern)));
+            let it = self.kafka.call(2, &request);
+            assert_eq!(or_code(it.error_code, it.transaction_states.len()), listed, "{pattern}");
+        }
         self.each(
             |_| DescribeTransactionsRequest::default().with_transactional_ids(vec![s("id"), s("other")]),
             |_, it| {
