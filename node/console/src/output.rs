@@ -115,7 +115,7 @@ impl Output {
         self.flush()
     }
 
-    /// Prints a record: the requested fields and then its bytes, or an object that `append --json` accepts.
+    /// Prints a record: the requested fields and then its bytes, or an object for `append --input json`.
     pub(crate) fn record(&mut self, color: &Label, number: SeqNum, record: &Record) -> Result<(), Stop> {
         let Shape { names, numbers, times, raw, text } = self.shape;
         if self.json {
