@@ -48,7 +48,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("functions/src/core/tests/operators.rs", "a handler's outage, by a simulated clock"),
     ("functions/src/core/tests/triggers/fleet.rs", "functions that sleep, by a simulated clock"),
     ("functions/src/core/tests/triggers/source.rs", "the network's delays, by a simulated clock"),
-    ("functions/tests/long/operators.rs", "a function with a durable sleep"),
+    ("functions/tests/long/operators.rs", "a function with a durable sleep, and the length of a freeze"),
     ("functions/tests/quick/http/blocked.rs", "a function that races a callee against a durable sleep"),
     ("functions/tests/quick/runtime.rs", "functions that hold a slot during a durable sleep"),
     ("functions/tests/long/chaos.rs", "how long faults last, and how far apart they are"),

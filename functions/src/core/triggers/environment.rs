@@ -63,7 +63,7 @@ pub(crate) trait Source: Send + Sync {
     /// color counts if the same run restored the application: the position is then of the same cut.
     async fn is_same(&self, saved: SourceId) -> Result<bool, CallError>;
 
-    /// From the first number above the trim point of the color or the tag to the tail, or to the oldest open transaction.
+    /// From above the color's or the tag's trim point to the tail, or to the oldest open transaction.
     async fn extent(&self) -> Result<Range<SeqNum>, CallError>;
 
     /// Whether the tail is at or above this position. Open transactions count.
