@@ -56,7 +56,7 @@ pub struct Replica {
     state: State,
     follower: Follower,
     appenders: Appenders,
-    readers: Readers,
+    pub(crate) readers: Readers,
     exports: Exports,
     discards: Discards,
     releases: Releases,

@@ -157,7 +157,7 @@ async fn readers_that_compaction_overtakes_get_all_keys_or_fail() {
     }
 
     // A trim takes the extents of the removed records away.
-    let (finish, tail) = (stall("read t"), log.tail().await.unwrap());
+    let (finish, tail) = (stall("read t --skip-trimmed"), log.tail().await.unwrap());
     replace(96).await;
     log.trim(tail.below().unwrap()).await.unwrap();
     assert!(finish().unwrap().contains(&"96".to_owned()));

@@ -336,7 +336,7 @@ fn check_tag_trim(keeps_removed: bool) {
         numbers(&outputs)
     };
     assert_eq!(
-        [next(tag("a"), n(1, 0)), next(tag("b"), n(1, 0)), next(None, n(1, 0))],
+        [next(tag("a"), n(1, 3)), next(tag("b"), n(1, 0)), next(None, n(1, 0))],
         [[n(1, 3)], [n(1, 1)], [n(1, 1)]]
     );
     let mut prev = |tag, upto| {
@@ -344,7 +344,7 @@ fn check_tag_trim(keeps_removed: bool) {
         outputs.extend(harness.fetch());
         outputs
     };
-    assert_eq!(prev(tag("a"), n(1, 2)), [answer(Answer::NothingBefore { id: 9 })]);
+    assert_eq!(prev(tag("a"), n(1, 2)), [answer(Answer::Trimmed { id: 9, point: n(1, 2) })]);
     assert_eq!(prev(None, n(1, 0)), [answer(Answer::NothingBefore { id: 9 })]);
     assert_eq!(numbers(&prev(None, n(1, 1))), [n(1, 1)]);
     assert_eq!(harness.read(n(1, 0)), [answer(Answer::Hole { id: 9 })]);

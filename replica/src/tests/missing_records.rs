@@ -49,6 +49,7 @@ fn a_restarted_member_fails_searches_until_a_leader_has_checked_its_log() {
     subscriptions::number_tagged(&mut harness, session, 0, "t");
     harness.commit_all();
     harness.step(Input::CheckpointWanted);
+    harness.commit(Body::CloseSession(session));
     let mut harness = harness.restart();
     let search = Request::ReadNext { id: 9, color: COLOR, tag: Tag::new("t").ok(), from: n(1, 0), wait_micros: 0 };
     let subscribe =

@@ -359,9 +359,8 @@ impl World {
         shard.tails.clear();
         let lost = shard.log.split_off(shard.member.entries.len());
         self.take_over(at);
-        // Its wait for a leader's confirmation ends.
-        let member = &mut self.shards[at].member;
-        member.now = member.now.after(5 * SECOND);
+        // No log loses durable entries here, so reads may also run before the new leader's first commit.
+        self.shards[at].member.replica.readers.is_confirmed = true;
         for entry in lost {
             self.write(at, entry.body.clone());
         }
