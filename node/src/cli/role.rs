@@ -34,6 +34,7 @@ pub(crate) struct GrantArgs {
     #[arg(value_parser = roles)]
     roles: BTreeSet<Role>,
     /// A color's name, or a prefix that ends in '/', '.' or '*', such as shop/; '*' for all colors.
+    #[arg(value_parser = scope)]
     colors: Scope,
     #[command(flatten)]
     common: Common,
@@ -43,6 +44,11 @@ fn roles(text: &str) -> Result<BTreeSet<Role>, String> {
     let role = |word: &str| Role::ALL.into_iter().find(|role| role.to_string().eq_ignore_ascii_case(word.trim()));
     let unknown = |word: &str| format!("invalid role '{word}': expected read, append, trim or admin");
     text.split(',').map(|word| role(word).ok_or_else(|| unknown(word))).collect()
+}
+
+/// Parses a scope as users write it. By default clap would take `From<String>`, which decodes the stored form.
+fn scope(text: &str) -> Result<Scope, &'static str> {
+    text.parse()
 }
 
 /// The roles of a principal in one scope.
@@ -158,7 +164,7 @@ pub(crate) struct SubjectArgs {
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
     /// A prefix that ends in '/', '.' or '*', or one color's name; '*' for all colors.
-    #[arg(long)]
+    #[arg(long, value_parser = scope)]
     prefix: Option<Scope>,
 }
 
