@@ -106,7 +106,7 @@ async fn a_demoted_primary_answers_no_reads() {
     run(&database, "REPLICAOF NO ONE");
     assert_eq!(store.get("t", "a").await, Ok((None, at(0))));
     run(&database, "CONFIG SET min-replicas-to-write 1");
-    refuses_reads(&*store, "NOREPLICAS").await;
+    refuses_reads(&*store, "Not enough good replicas").await;
 }
 
 #[tokio::test]
