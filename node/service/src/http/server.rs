@@ -13,6 +13,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -244,6 +245,8 @@ async fn serve_with<S>(
     let spares = Arc::new(Semaphore::new(SPARE_CONNECTIONS));
     let mut connections = Connections { tasks: JoinSet::new(), open: HashMap::new(), idle: Vec::new() };
     let mut waiting = None;
+    // When the listen backlog was last seen empty. A long one outlasts the end of a freeze.
+    let mut drained = Receipt::now(&shared.freezes);
     let mut last_warning = None;
     let mut sweep = interval(config.idle_timeout / 8);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -262,13 +265,21 @@ async fn serve_with<S>(
             && let Some((stream, peer)) = waiting.take()
         {
             let connection = Connection::new(peer, matches!(slot, Permit::Spare { .. }), shutdown.subscribe());
-            let run = Box::pin(Arc::clone(&shared).run(stream, Arc::clone(&connection)));
+            let delayed = drained.is_late().then(|| drained.clone());
+            let run = Box::pin(Arc::clone(&shared).run(stream, Arc::clone(&connection), delayed));
             let task = connections.tasks.spawn(Arc::clone(&connection).until_closed(run));
             connections.open.insert(task.id(), (connection, task, slot));
         } else if config.when_full == WhenFull::Close {
             waiting = None;
         }
         shared.is_full.store(waiting.is_some(), Ordering::Relaxed);
+        let accept = poll_fn(|cx| {
+            let accepted = listener.poll_accept(cx);
+            if accepted.is_pending() && task::coop::has_budget_remaining() {
+                drained = Receipt::now(&shared.freezes);
+            }
+            accepted
+        });
         tokio::select! {
             // Finished connections are removed before a new one is counted against the limit.
             biased;
@@ -277,7 +288,7 @@ async fn serve_with<S>(
             Some(task) = connections.tasks.join_next_with_id() => connections.remove_finished(task),
             _ = sweep.tick(), if !connections.open.is_empty() => connections.close_idle(config.idle_timeout),
             () = sleep(RETRY_INTERVAL), if waiting.is_some() => {}
-            accepted = listener.accept(), if waiting.is_none() => match accepted {
+            accepted = accept, if waiting.is_none() => match accepted {
                 Ok(accepted) => waiting = Some(accepted),
                 Err(error) => accept_failed(error).await,
             },
@@ -371,7 +382,8 @@ struct Shared {
 }
 
 impl Shared {
-    async fn run(self: Arc<Self>, stream: TcpStream, connection: Arc<Connection>) {
+    /// `delayed` is the receipt of a connection that has waited to be accepted during a freeze.
+    async fn run(self: Arc<Self>, stream: TcpStream, connection: Arc<Connection>, delayed: Option<Receipt>) {
         // A failure only adds latency.
         let _ = stream.set_nodelay(true);
         let stream = Lingering::new(stream, self.closing.linger, Arc::clone(&connection));
@@ -387,7 +399,8 @@ impl Shared {
         };
         let session = Mutex::new(None);
         let service = service_fn(|request| async {
-            let mut response = self.respond(request, &connection).await;
+            let receipt = delayed.clone().unwrap_or_else(|| Receipt::now(&self.freezes));
+            let mut response = self.respond(request, &connection, receipt).await;
             *session.lock() = handler::take_session(&mut response);
             Ok::<_, !>(response)
         });
@@ -410,10 +423,9 @@ impl Shared {
         }
     }
 
-    async fn respond(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> BoxResponse {
+    async fn respond(&self, request: Request<Incoming>, connection: &Arc<Connection>, receipt: Receipt) -> BoxResponse {
         connection.mark_idle();
         let (mut head, body) = request.into_parts();
-        let receipt = Receipt::now(&self.freezes);
         head.extensions.insert(receipt.clone());
         let mut response = match self.config.policy.check_with(&head, self.config.known_hosts.as_deref()) {
             Ok(()) => self.handler.call(Request::from_parts(head, body), Arc::clone(connection)).await,

@@ -32,14 +32,14 @@ fn a_thawed_node_executes_no_change_that_has_waited() {
     let signal = |signal| kill_process(Pid::from_raw(server.pid() as i32).unwrap(), signal).unwrap();
     let connect = || TcpStream::connect(&address).unwrap();
 
-    // Each is sent on a connection from before the freeze, and on one from during it. All stay open.
+    // Each is sent on a connection from before the freeze, and on many in the listen backlog. All stay open.
     let earlier = CHANGES.map(|_| connect());
     signal(Signal::STOP);
     sleep(FREEZE / 2);
     let mut waiting = Vec::new();
     let reads = [("GET /v1/colors/a/records/1.0", "")];
     let streams = earlier.into_iter().chain(std::iter::repeat_with(connect));
-    for ((line, body), mut stream) in CHANGES.into_iter().chain(CHANGES).chain(reads).zip(streams) {
+    for ((line, body), mut stream) in CHANGES.into_iter().cycle().take(400).chain(reads).zip(streams) {
         let length = body.len();
         write!(stream, "{line} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
         waiting.push((line, stream));
