@@ -63,7 +63,8 @@ async fn up_raises_each_earlier_format_and_level() {
     let token = token.to_str().unwrap();
     let server = Server::start(folder.path());
     server.run(&["rights", "enable", "--keep-open", "--out", token]);
-    let as_admin = |words: &[&str]| server.run_with(&[words, &["--token-file", token]].concat(), b"");
+    let as_admin =
+        |words: &[&str]| flexlog_testkit::run(server.command(&[words, &["--token-file", token]].concat()), b"");
     let refused = as_admin(&["role", "grant", "app", "read", "orders"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("cluster finalize"), "{refused:?}");
     assert!(as_admin(&["cluster", "finalize", "--yes"]).status.success());

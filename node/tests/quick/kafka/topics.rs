@@ -24,7 +24,8 @@ fn a_role_on_a_topic_reaches_its_partitions_and_no_color_that_is_named_like_one(
     let admin = up.server.run(&["rights", "enable"]);
     up.server.run(&["role", "grant", "app", "read,append", "t", "--token", admin.trim()]);
     let token = up.server.run(&["token", "create", "app", "--token", admin.trim()]);
-    let as_app = |words: &[&str]| up.server.run_with(&[words, &["--token", token.trim()]].concat(), b"x\n");
+    let as_app =
+        |words: &[&str]| flexlog_testkit::run(up.server.command(&[words, &["--token", token.trim()]].concat()), b"x\n");
     assert!(as_app(&["append", "t/1"]).status.success());
     assert_eq!(as_app(&["tail", "t/1", "--cursor", "mine"]).stdout, b"x\n");
     for words in [["read", "t/7"], ["append", "t/7"], ["append", "t/8"]] {

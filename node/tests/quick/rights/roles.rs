@@ -218,7 +218,7 @@ fn the_audit_log_says_who_did_what_and_sums_up_appends() {
         };
         entries.iter().filter(fits).collect()
     };
-    assert_eq!(of("admin", "grant-role", "allowed")[0]["detail"], "app append a*");
+    assert_eq!(of("admin", "grant-role", "allowed")[0]["detail"], "app append a");
     assert_eq!(of("app", "create", "allowed")[0]["color"], "a");
     let appends = of("app", "append", "allowed");
     // What a client sends again is counted again.
