@@ -56,6 +56,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("cache/tests/long/chaos.rs", "how long faults last and the pace of users, drawn from the seed"),
     ("cache/tests/common/rig.rs", "the pace at which a condition is looked at"),
     ("edge/node/tests/long/chaos.rs", "how long faults last and the pace of users, drawn from the seed"),
+    ("edge/node/tests/long/lifecycle.rs", "how long a freeze lasts"),
     ("bench/src/consensus/load.rs", "the stall that is to be measured"),
     ("functions/tests/long/transfer.rs", "how far apart kills are, and how soon people try again"),
     ("node/tests/long/chaos/positions.rs", "random pauses between the recreations of a color"),

@@ -49,6 +49,7 @@ function readToken(files: Files, path: string): string {
     return validated(values[0] ?? "");
   } catch (cause) {
     if (mayBeToken(files, path)) {
+      // oxlint-disable-next-line preserve-caught-error -- the cause quotes the token
       throw new TypeError("FLEXLOG_TOKEN_FILE names no file: correct it, or give the token itself as FLEXLOG_TOKEN");
     }
     const step = "Set FLEXLOG_TOKEN_FILE to a UTF-8 file with one token, and start comments with #";
