@@ -1610,7 +1610,10 @@ pub struct LeaderToMember {
     pub to: u32,
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<Incarnation>,
-    #[prost(oneof = "leader_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20")]
+    #[prost(
+        oneof = "leader_to_member::Kind",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20"
+    )]
     pub kind: ::core::option::Option<leader_to_member::Kind>,
 }
 /// Nested message and enum types in `LeaderToMember`.
@@ -1766,7 +1769,10 @@ pub struct MemberToLeader {
     pub from: u32,
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<Incarnation>,
-    #[prost(oneof = "member_to_leader::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24, 60")]
+    #[prost(
+        oneof = "member_to_leader::Kind",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24, 60"
+    )]
     pub kind: ::core::option::Option<member_to_leader::Kind>,
 }
 /// Nested message and enum types in `MemberToLeader`.
@@ -1886,7 +1892,10 @@ pub struct MemberToMember {
     pub from: u32,
     #[prost(uint32, tag = "3")]
     pub to: u32,
-    #[prost(oneof = "member_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 17")]
+    #[prost(
+        oneof = "member_to_member::Kind",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 17"
+    )]
     pub kind: ::core::option::Option<member_to_member::Kind>,
 }
 /// Nested message and enum types in `MemberToMember`.
