@@ -160,7 +160,7 @@ fn transactions_end_on_a_full_disk() {
     server.run(&["transaction", "abort", "forgotten"]);
     client.call(4, &kafka::init_request("replaced", 1000));
     until("all transactions are finished", || server.run(&["transaction", "list", "--json"]).is_empty());
-    assert_eq!(server.run(&["read", "t", "--committed"]).trim(), "committed");
+    assert_eq!(server.run(&["read", "t"]).trim(), "committed");
     assert_eq!(["committed", "aborted"].map(|group| client.committed(group, "t")), [Ok(7), Ok(-1)]);
 
     // Imitations get only a bounded space.

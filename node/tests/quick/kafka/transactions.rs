@@ -322,7 +322,7 @@ fn an_id_belongs_to_its_first_principal_and_its_transaction_ends_without_rights(
     assert_eq!(Producer::init(rival.kafka, "id", 1000).err(), Some(ID_AUTHORIZATION_FAILED));
     run("token revoke --principal shop");
     Producer::init(login("heir", "append id"), "id", 1000).unwrap();
-    assert_eq!(run("read t"), "\n", "only the marker is left");
+    assert_eq!(run("read t --uncommitted"), "", "the open record is removed");
 }
 
 #[test]
