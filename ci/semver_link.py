@@ -31,6 +31,7 @@ BREAKS = (
     "flexlog_client::SpentTags::from_bytes",
     "flexlog_client::SpentTags::request",
     "flexlog_client::SpentTags::to_bytes",
+    "flexlog_client::SubscribeError",
     "flexlog_client::transport",
     "flexlog_server::embedded::Embedded::start",
 )
