@@ -96,7 +96,7 @@ impl Redb {
             }
             shared = RwLockWriteGuard::downgrade(exclusive);
         }
-        Ok(RwLockReadGuard::map(shared, |database| database.as_ref().expect("it was opened under this lock")))
+        RwLockReadGuard::try_map(shared, Option::as_ref).map_err(|_| Failed("the file is closed: try again".to_owned()))
     }
 
     /// Runs `work`, and closes the file after an I/O error, such as a full disk: redb refuses it until it is reopened.

@@ -92,5 +92,5 @@ fn data_and_backups_are_private_and_a_start_tightens_only_its_own_files() {
     }
     append_and_back_up();
     assert_eq!(open_paths(&data), [notes, data.clone()]);
-    assert_eq!(open_paths(&backups), [backups.clone()]);
+    assert_eq!(open_paths(&backups), [backups.as_path()]);
 }
