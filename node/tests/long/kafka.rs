@@ -218,6 +218,9 @@ fn a_group_survives_its_coordinators_without_a_rebalance() {
     nodes.thaw(first);
     assert!(kafka.read_frame().is_err(), "a stale commit is executed");
     let mut kafka = Kafka::connect(&addresses[first]);
+    until("the successor knows that the first node is back", || {
+        coordinator(&addresses, &addresses[second], "g") == first
+    });
     assert_eq!(until("the first node coordinates again", || kafka.committed("g", "t")), 2);
 
     nodes.stop(&[first]);
