@@ -369,9 +369,10 @@ pub unsafe extern "C" fn flexlog_subscribe(
     tag_size: usize,
     from: u64,
 ) -> Box<Call> {
-    // SAFETY: the header's contract.
     on_log(log, |log| {
-        Ok(log.subscribe(unsafe { pointers::optional_tag(tag, tag_size) }?, SeqNum::from_raw(from), false))
+        // SAFETY: the header's contract.
+        let tag = unsafe { pointers::optional_tag(tag, tag_size) }?;
+        Ok(log.subscribe(tag, SeqNum::from_raw(from), false))
     })
 }
 
@@ -383,9 +384,10 @@ pub unsafe extern "C" fn flexlog_subscribe_skipping(
     tag_size: usize,
     from: u64,
 ) -> Box<Call> {
-    // SAFETY: the header's contract.
     on_log(log, |log| {
-        Ok(log.subscribe(unsafe { pointers::optional_tag(tag, tag_size) }?, SeqNum::from_raw(from), true))
+        // SAFETY: the header's contract.
+        let tag = unsafe { pointers::optional_tag(tag, tag_size) }?;
+        Ok(log.subscribe(tag, SeqNum::from_raw(from), true))
     })
 }
 
