@@ -3,6 +3,7 @@
 mod finisher;
 mod names;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 use std::slice;
@@ -13,7 +14,7 @@ use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::topic::{Definition, Description, TopicPage, TopicRecord, is_partition, partitions};
 use flexlog_protocol::{Color, Labels, labels};
 use flexlog_tree_config::operations::topics::{self, First, Unfinished};
-use flexlog_tree_config::{ColorName, ColorRecord, Revision, operations};
+use flexlog_tree_config::{ColorName, ColorRecord, Revision, access, operations};
 use tokio::time::sleep;
 
 use self::finisher::{Finisher, names_of};
@@ -140,7 +141,26 @@ impl Topics {
                 )));
             }
         }
+        self.check_ungranted(topic, &names).await?;
         Ok(version)
+    }
+
+    /// A role on a topic reaches its partitions, so none may take a name that is granted by itself.
+    async fn check_ungranted(&self, topic: &str, names: &[ColorName]) -> Result<(), Failure> {
+        if names.iter().all(|name| name.as_str() == topic) {
+            return Ok(());
+        }
+        let policy = access::policy(self.catalog.metadata()).await.map_err(failure)?;
+        let scopes = policy.grants.values().flat_map(|grants| grants.keys());
+        let granted: BTreeSet<&str> = scopes.filter(|scope| scope.is_exact()).map(access::Scope::text).collect();
+        let topic = access::composed(topic);
+        match names.iter().find(|name| name.as_str() != topic && granted.contains(name.as_str())) {
+            Some(name) if granted.contains(topic.as_str()) => Err(Failure::Placement(format!(
+                "a partition needs the name '{name}', on which a role is granted: revoke that, or choose another topic \
+                 name"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn create(

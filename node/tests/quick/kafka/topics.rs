@@ -35,6 +35,22 @@ fn a_role_on_a_topic_reaches_its_partitions_and_no_color_that_is_named_like_one(
     assert!(listed.contains("t/1") && !listed.contains("t/7"), "{listed}");
 }
 
+#[test]
+fn a_topic_neither_deletes_nor_takes_the_color_of_another_principal() {
+    let up = Up::start();
+    let mut kafka = up.connect();
+    assert_eq!(create(&mut kafka, "t", 3), 0);
+    up.server.run(&["color", "delete", "t/1", "--yes"]);
+    up.server.run_with(&["append", "t/1"], b"mine\n");
+    let deleted = kafka.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![s("t")]));
+    assert_eq!((deleted.responses[0].error_code, listed(&mut kafka)), (0, vec!["t/1 1".to_owned()]));
+    assert_eq!(up.server.run(&["read", "t/1"]), "mine\n");
+
+    up.server.run(&["role", "grant", "directory", "read,append", "users"]);
+    up.server.run(&["role", "grant", "ann", "read,append", "users/2"]);
+    assert_eq!((create(&mut kafka, "users", 3), create(&mut kafka, "users", 2)), (POLICY_VIOLATION, 0));
+}
+
 /// All topics with their numbers of partitions.
 fn listed(kafka: &mut Kafka) -> Vec<String> {
     let topics = kafka.call(9, &MetadataRequest::default().with_topics(None)).topics;

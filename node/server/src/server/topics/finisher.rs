@@ -164,7 +164,11 @@ impl Finisher {
             self.names.wait_for(cluster.0).await?;
             let mut batch = Vec::new();
             while let Some((name, later)) = rest.split_first() {
-                let colors = self.with_cursors(name).await?;
+                let mut colors = self.with_cursors(name).await?;
+                // A color that only has a partition's name may be another principal's.
+                if colors.first().is_some_and(|record| !is_partition(name.as_str(), &record.labels())) {
+                    colors.clear();
+                }
                 if batch.len() + colors.len() > BATCH {
                     break;
                 }
