@@ -35,7 +35,10 @@ fn past_as_of(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Moment, Str
     if let Some(seconds) = seconds(trimmed) {
         return match Timestamp::from_second(seconds) {
             // From the beginning on.
-            Ok(time) if seconds == 0 || (time.as_second() >= YEAR_2000 && time <= latest) => Ok(at(time)),
+            Ok(time) if seconds == 0 || (time.as_second() >= YEAR_2000 && time <= latest) => {
+                let fraction = trimmed.find('.').and_then(|dot| trimmed[dot..].parse().ok()).unwrap_or(0.0);
+                Ok(Moment { time: system(time) + Duration::from_secs_f64(fraction), read_as: None })
+            }
             time => Err(not_seconds(trimmed, seconds, time.ok(), latest)),
         };
     }
@@ -117,7 +120,7 @@ fn date(text: &str, zone: &TimeZone) -> Option<Moment> {
 
 /// In whole seconds, and no earlier than 1970.
 fn system(time: Timestamp) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(time.as_second()).unwrap_or(0))
+    SystemTime::from(time).max(SystemTime::UNIX_EPOCH)
 }
 
 fn shown(time: &ZonedDateTime) -> String {
@@ -218,6 +221,13 @@ mod tests {
         ] {
             let says = read(text).unwrap_err();
             assert!(words.iter().all(|word| says.contains(word)), "{text}: {says}");
+        }
+    }
+
+    #[test]
+    fn a_fraction_of_a_second_is_kept() {
+        for text in ["2026-01-31T11:00:00.25Z", "1769857200.25"] {
+            assert_eq!(past(text).unwrap().time, SystemTime::UNIX_EPOCH + Duration::from_millis(1_769_857_200_250));
         }
     }
 }
