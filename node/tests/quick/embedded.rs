@@ -320,7 +320,8 @@ async fn sub_streams_are_read_and_trimmed_and_colors_that_are_not_there_are_refu
         let trim = |color, upto| Note::TrimTag { color, tag: Tag::new("even").unwrap(), upto, forget: false };
         let noted = talk.ask(Request::Note { id: 4, shard, note: trim(color, given[99].1) }).await;
         assert_eq!(noted, Answer::Noted { id: 4, commit: true });
-        assert_eq!(at(talk.ask(next("even", SeqNum::MIN)).await), Some(given[101].1));
+        assert_eq!(talk.ask(next("even", SeqNum::MIN)).await, Answer::Trimmed { id: 3, point: given[99].1 });
+        assert_eq!(at(talk.ask(next("even", given[100].1)).await), Some(given[101].1));
         assert_eq!(at(talk.ask(next("odd", SeqNum::MIN)).await), Some(given[0].1));
 
         let missing = Color(color.0 + 1000);
