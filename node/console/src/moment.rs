@@ -120,7 +120,7 @@ fn date(text: &str, zone: &TimeZone) -> Option<Moment> {
 
 /// In whole seconds, and no earlier than 1970.
 fn system(time: Timestamp) -> SystemTime {
-    SystemTime::from(time).max(SystemTime::UNIX_EPOCH)
+    SystemTime::try_from(time).map_or(SystemTime::UNIX_EPOCH, |time| time.max(SystemTime::UNIX_EPOCH))
 }
 
 fn shown(time: &ZonedDateTime) -> String {
