@@ -77,6 +77,8 @@ impl Topic {
         let (status, errors) = process.wait();
         let is_expected = errors.lines().all(|remark| remark.contains("t has an open Kafka transaction from 1.6 on"));
         assert!(status.success() && is_expected, "{line}: {status} {errors}");
+        // Its output may still be in the pipe.
+        process.prints(|_| false);
         process.output()
     }
 
