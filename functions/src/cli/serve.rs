@@ -38,7 +38,7 @@ pub(crate) struct Serve {
     admin: Option<String>,
     #[command(flatten)]
     listener: ListenerArgs,
-    /// The folder of the log and the store, if this is the only worker [default without a cluster:
+    /// The folder of the log and the store, if this is the only worker. With a cluster there is none [default:
     /// functions-data].
     #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
     data: Option<PathBuf>,
@@ -135,6 +135,11 @@ impl Serve {
                     format!("a shared store needs a cluster: give HOST:PORT in --cluster or {CLUSTER_VARIABLE}\n");
                 clap::Error::raw(ErrorKind::MissingRequiredArgument, message).exit()
             }
+            // It is blank, since the option has no value.
+            (Some(_), None) if self.cluster.is_none() && std::env::var_os("FLEXLOG_STORE").is_some() => Err(
+                "FLEXLOG_STORE is blank, so this worker would keep its state in the log: give it a value, or unset it"
+                    .into(),
+            ),
             (Some(cluster), None) if self.cluster.is_none() && has_local_log() => Err(format!(
                 "{CLUSTER_VARIABLE} is set, but ./{DEFAULT_DATA} holds a local log, whose calls and state the cluster \
                  lacks: pass --data {DEFAULT_DATA} to continue with it, or --cluster {cluster} to leave it behind"
