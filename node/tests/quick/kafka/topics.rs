@@ -46,8 +46,11 @@ fn a_topic_neither_deletes_nor_takes_the_color_of_another_principal() {
     assert_eq!((deleted.responses[0].error_code, listed(&mut kafka)), (0, vec!["t/1 1".to_owned()]));
     assert_eq!(up.server.run(&["read", "t/1"]), "mine\n");
 
-    up.server.run(&["role", "grant", "directory", "read,append", "users"]);
-    up.server.run(&["role", "grant", "ann", "read,append", "users/2"]);
+    let admin = up.server.run(&["rights", "enable", "--keep-open"]);
+    for (principal, name) in [("directory", "users"), ("ann", "users/2")] {
+        up.server.run(&["role", "grant", principal, "read,append", name, "--token", admin.trim()]);
+    }
+    let mut kafka = up.connect();
     assert_eq!((create(&mut kafka, "users", 3), create(&mut kafka, "users", 2)), (POLICY_VIOLATION, 0));
 }
 
