@@ -185,16 +185,16 @@ fn readiness_follows_the_connection_to_a_primary() {
     fixture.deploy_greeter(primary.address(), "ready", "hi");
     let unused = edge(primary.address(), &[]);
     let used = edge(primary.address(), &["--cors-origin", "*"]);
-    get(&used, "edge", "/ready/hello").assert_matches(200, "hi");
+    get(&used, "localhost", "/ready/hello").assert_matches(200, "hi");
     for edge in [&unused, &used] {
-        until("the edge is ready", || get(edge, "edge", "/ready").status == 200);
+        until("the edge is ready", || get(edge, "localhost", "/ready").status == 200);
     }
     drop(primary);
     for edge in [&unused, &used] {
-        until("the edge is not ready", || get(edge, "edge", "/~ready").body.contains("no primary is reachable"));
-        get(edge, "edge", "/health").assert_matches(200, r#""ok":true"#);
+        until("the edge is not ready", || get(edge, "localhost", "/~ready").body.contains("no primary is reachable"));
+        get(edge, "localhost", "/health").assert_matches(200, r#""ok":true"#);
     }
-    let unavailable = get(&used, "edge", "/other/hello");
+    let unavailable = get(&used, "localhost", "/other/hello");
     unavailable.assert_matches(503, "nothing was written");
     assert!(unavailable.head.contains("access-control-allow-origin: *"), "{unavailable:?}");
 }
