@@ -18,7 +18,7 @@ use clap::Args;
 use flexlog_client::{Client, ConnectError};
 use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, wait_for_log};
 use flexlog_service::exposure::ExposureArgs;
-use flexlog_service::http::freeze::Freezes;
+use flexlog_service::freeze::Freezes;
 use flexlog_service::http::server;
 use tokio::sync::Semaphore;
 

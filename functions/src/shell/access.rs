@@ -24,6 +24,7 @@ use base64::prelude::BASE64_STANDARD;
 use flexlog_client::ClientBuilder;
 use flexlog_protocol::access::Scope;
 use flexlog_protocol::exposure::Unprotected;
+use flexlog_service::freeze::Receipt;
 use flexlog_service::http::origin::{Policy, is_on_loopback};
 
 use self::tokens::{Principal, Tokens};
@@ -158,7 +159,7 @@ impl FromRequestParts<Functions> for Caller {
     type Rejection = Refusal;
 
     async fn from_request_parts(request: &mut Parts, functions: &Functions) -> Result<Self, Refusal> {
-        let received = Received::now(&functions.serving.freezes);
+        let received = Received(Receipt::now(&functions.serving.freezes));
         check_listener(request, functions)?;
         check_origin(request, &functions.http.policy)?;
         let Some(tokens) = &functions.access.tokens else { return Ok(Self { principal: None, received }) };

@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::serve::ListenerExt as _;
 use axum::{Extension, Router};
 use flexlog_protocol::SeqNum;
-use flexlog_service::http::freeze::Freezes;
+use flexlog_service::freeze::Freezes;
 use flexlog_service::http::health;
 use flexlog_service::http::server::{self, Config};
 use futures::FutureExt;

@@ -12,7 +12,8 @@ use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use flexlog_client::{Log, SeqNum, Tag};
-use flexlog_service::http::server::{Connection, Receipt};
+use flexlog_service::freeze::Receipt;
+use flexlog_service::http::server::Connection;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 

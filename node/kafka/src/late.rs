@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use flexlog_planted::planted_bug;
-use flexlog_service::http::freeze::Arrival;
+use flexlog_service::freeze::Arrival;
 
 use crate::api::Key;
 use crate::brokers::Brokers;

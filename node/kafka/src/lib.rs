@@ -44,7 +44,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_client::Client;
-use flexlog_service::http::freeze::Freezes;
+use flexlog_service::freeze::Freezes;
 
 pub use flexlog_protocol::labels::MAX_KAFKA_PARTITIONS as MAX_PARTITIONS;
 pub use gateway::serve;

@@ -3,8 +3,6 @@
 #[cfg(feature = "http-client")]
 pub mod client;
 #[cfg(feature = "http-server")]
-pub mod freeze;
-#[cfg(feature = "http-server")]
 pub mod health;
 #[cfg(feature = "metrics")]
 pub mod metrics;

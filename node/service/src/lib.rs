@@ -8,7 +8,7 @@
 //! | `cli` | `logging`, `lifecycle` (signals and systemd), `connect` and `exposure` (options), `variables`, `escape` |
 //! | `quic` | the certificate options of `connect` |
 //! | `http-client` | `http::client` |
-//! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`, `share`; with `cli` also `http::options` |
+//! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`, `freeze`, `share`; with `cli` also `http::options` |
 //! | `axum` | the conversion of an axum router into a handler for `http::server` |
 //! | `metrics` | `http::metrics` |
 //! | `otlp` | `otlp` (the export of spans) |
@@ -21,6 +21,8 @@ pub mod connect;
 pub mod escape;
 #[cfg(feature = "cli")]
 pub mod exposure;
+#[cfg(feature = "http-server")]
+pub mod freeze;
 #[cfg(feature = "cli")]
 pub mod help;
 pub mod http;

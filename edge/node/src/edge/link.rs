@@ -9,7 +9,7 @@ use flexlog_edge::message::{Answer, Request};
 use flexlog_edge::run::{Outcome, Source};
 use flexlog_edge::system::{CODE, Code, SystemCall};
 use flexlog_edge::{CallId, Edge, Input, Key, Keys, Versioned, Versions};
-use flexlog_service::http::server::Receipt;
+use flexlog_service::freeze::Receipt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flexlog_service::http::freeze::Freezes;
+use flexlog_service::freeze::Freezes;
 
 use super::export;
 use super::registry::Registry;

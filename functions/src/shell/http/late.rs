@@ -3,31 +3,22 @@
 //!
 //! A worker watches for freezes itself, since its routes also run in the servers of other programs.
 
-use std::sync::Arc;
-
 use axum::http::StatusCode;
-use flexlog_service::http::freeze::{Arrival, Freezes};
+use flexlog_service::freeze::Receipt;
 
 use super::Refusal;
 use crate::CallError;
 
 /// When the worker has first seen a request.
 #[derive(Clone)]
-pub(crate) struct Received {
-    freezes: Arc<Freezes>,
-    arrival: Arrival,
-}
+pub(crate) struct Received(pub Receipt);
 
 impl Received {
-    pub fn now(freezes: &Arc<Freezes>) -> Self {
-        Self { freezes: Arc::clone(freezes), arrival: freezes.arrival() }
-    }
-
     /// Runs the part of a request that changes something. It takes no step of that after a freeze.
     pub async fn change<T>(self, work: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
         let why = "this worker was paused while the request waited, which may or may not have taken effect: send it \
                    again, with the same Idempotency-Key if it has one";
-        let outcome = self.freezes.unless_delayed(self.arrival, || false, work).await;
+        let outcome = self.0.unless_late(work).await;
         outcome.unwrap_or_else(|| Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why)))
     }
 

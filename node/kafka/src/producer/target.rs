@@ -7,7 +7,7 @@ use std::time::Duration;
 use flexlog_client::{AppendError, Condition, Pending};
 use flexlog_protocol::Guard;
 use flexlog_protocol::record::AppendHints;
-use flexlog_service::http::freeze::Arrival;
+use flexlog_service::freeze::Arrival;
 use tokio::time::{Instant, sleep_until};
 
 use super::parts::Part;

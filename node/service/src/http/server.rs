@@ -7,7 +7,6 @@
 mod connection;
 mod handler;
 mod linger;
-mod receipt;
 #[cfg(test)]
 mod tests;
 
@@ -43,10 +42,9 @@ pub use self::connection::{Busy, Connection};
 use self::handler::BoxResponse;
 pub use self::handler::{Handler, after_upgrade};
 use self::linger::Lingering;
-pub use self::receipt::Receipt;
-use super::freeze::Freezes;
 use super::origin::{KnownHosts, Policy, Refusal, is_on_loopback};
 use super::{health, response};
+use crate::freeze::{Freezes, Receipt};
 
 /// How long open requests may continue after shutdown begins.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

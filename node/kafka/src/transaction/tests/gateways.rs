@@ -14,7 +14,7 @@ use flexlog_protocol::Record;
 use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::net::{Connection, NetError, Receiver, Sender, tcp};
 use flexlog_protocol::transaction::Note;
-use flexlog_service::http::freeze::Freezes;
+use flexlog_service::freeze::Freezes;
 use flexlog_testkit::wait::{PATIENCE, poll, until};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;

@@ -7,6 +7,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -142,6 +143,31 @@ impl Freezes {
             Poll::Pending
         })
         .await
+    }
+}
+
+/// A request's [`Arrival`] at a port. The HTTP server adds one to each request as an extension.
+#[derive(Clone, Debug)]
+pub struct Receipt {
+    freezes: Arc<Freezes>,
+    arrival: Arrival,
+}
+
+impl Receipt {
+    /// The receipt of a request that arrives now.
+    pub fn now(freezes: &Arc<Freezes>) -> Self {
+        Self { freezes: Arc::clone(freezes), arrival: freezes.arrival() }
+    }
+
+    /// Whether the process has been frozen since the request has reached its machine.
+    #[must_use]
+    pub fn is_late(&self) -> bool {
+        self.freezes.has_delayed(self.arrival)
+    }
+
+    /// Runs `change`. Returns `None` instead of taking any step of it once the request is late.
+    pub async fn unless_late<T>(&self, change: impl Future<Output = T>) -> Option<T> {
+        self.freezes.unless_delayed(self.arrival, || false, change).await
     }
 }
 
