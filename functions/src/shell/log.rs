@@ -14,8 +14,9 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::Error;
 use crate::core::outside::{Foreign, NotAppendedThere};
-use crate::core::record::tags;
+use crate::core::record::{Entry, tags};
 use crate::core::trace::Trace;
 use crate::core::{Appended, Followed, Last, Log, NotAppended, Read};
 
@@ -97,6 +98,27 @@ impl Color {
         }
         others.insert(name.to_owned(), log.clone());
         Ok(log)
+    }
+}
+
+/// Refuses an application whose color has another program's records, or newer ones, before a worker writes to it.
+pub(super) async fn check_color(client: &Client, application: &str) -> Result<(), Error> {
+    let log = match client.existing_color(application).await {
+        Ok(log) => log.uncommitted(),
+        Err(error) if error.is_no_such_color() => return Ok(()),
+        Err(error) => return Err(Error::of(error)),
+    };
+    let failures = Failures::default();
+    loop {
+        match log.read_prev(SeqNum::MAX).await {
+            Ok(PrevOutcome::Record { record, .. }) => {
+                let refusal = |why| Error::Failed(format!("cannot use the color '{application}': {why}"));
+                return Entry::of(record.payload()).map(drop).map_err(refusal);
+            }
+            Ok(PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing) => return Ok(()),
+            Err(error) if error.is_retryable() => failures.pause(error).await,
+            Err(error) => return Err(Error::of(error)),
+        }
     }
 }
 

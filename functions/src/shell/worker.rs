@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::functions::{Functions, Life};
 use super::host::System;
-use super::log::{Color, Delay};
+use super::log::{Color, Delay, check_color};
 use super::server::{Serving, default_config, interrupted, listen};
 use super::{access, deployments, traces, triggers};
 use crate::core::Store;
@@ -229,8 +229,12 @@ impl Worker {
         let access = Arc::new(access::Access::start(self.access).await?);
         let is_in_log = matches!(self.backend, Backend::Log { .. });
         let (client, application, store, resources) = match self.backend {
-            Backend::Cluster { client, application, store } => (client, application, store, None),
+            Backend::Cluster { client, application, store } => {
+                check_color(&client, &application).await?;
+                (client, application, store, None)
+            }
             Backend::Log { client, application, cache } => {
+                check_color(&client, &application).await?;
                 let store = LogStore::open(&client, &application, &cache).await.map_err(Error::of)?;
                 (client, application, Arc::new(store) as Arc<dyn Store>, None)
             }

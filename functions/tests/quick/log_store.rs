@@ -230,3 +230,20 @@ async fn an_application_of_an_earlier_release_keeps_its_store() {
     assert_has(&error.to_string(), &["another state store"]);
     assert!(Worker::new(cluster.client.clone(), "shop", store).start().await.is_ok());
 }
+
+#[tokio::test]
+async fn a_worker_leaves_another_programs_color_untouched() {
+    let cluster = Cluster::start().await;
+    for payload in ["{\"order\": 1}", "", "\u{3}"] {
+        let name = cluster.new_name();
+        let log = cluster.client.color(&name).await.unwrap();
+        log.append(payload).await.unwrap();
+        let in_log = Worker::cluster(cluster.client.clone(), &name, cluster.new_path());
+        let in_file = Worker::new(cluster.client.clone(), &name, Redb::open(&cluster.new_path()).unwrap());
+        for worker in [in_log, in_file] {
+            assert_has(&worker.start().await.err().unwrap().to_string(), &[&name, "another name"]);
+        }
+        assert_eq!(log.stats().await.unwrap().count, 1);
+        assert!(cluster.client.existing_color(&format!("{name}.functions-state")).await.is_err());
+    }
+}
