@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use flexlog_client::{Client, ColorError, Event, FeedOptions, Log, NextOutcome, PrevOutcome, ReadError};
+use flexlog_client::{Client, ColorError, Event, FeedOptions, Log, NextOutcome, PrevOutcome, ReadError, Record};
 use flexlog_protocol::labels::{KAFKA_PARTITIONS, MAX_KAFKA_PARTITIONS, RestoredFrom};
 use flexlog_protocol::{Compaction, SeqNum, Tag};
 use flexlog_text::spelling::nearest;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryFutureExt};
 use jiff::tz::TimeZone;
 
@@ -21,6 +22,7 @@ use crate::shell::traces;
 
 /// A tag's backlog is counted up to this many records. Beyond them every record of the color counts.
 const MAX_COUNTED: u64 = 10_000;
+const POLICY_MAX_AGE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(super) struct Cluster {
@@ -129,19 +131,19 @@ impl Source for Records {
     fn follow(&self, from: SeqNum) -> BoxStream<'static, Result<SourceEvent, String>> {
         let (log, tag) = (self.log.clone(), self.tag.clone());
         let subscribed = async move {
-            let labels = log.labels().await.map_err(|error| error.to_string())?;
-            // An invalid policy compacts nothing.
-            let policy = Compaction::of(&labels).unwrap_or_default();
+            let policy = Policy::load(log.clone()).await.map_err(|error| error.to_string())?;
             let subscription = match tag {
                 Some(tag) => log.tag(tag).subscribe(from),
                 None => log.subscribe(from),
             };
-            Ok::<_, String>(subscription.map(move |event| match event.map_err(|error| error.to_string())? {
-                Event::Record { number, record } => {
-                    Ok(SourceEvent::Record(number, with_kafka_key(record, policy.as_ref())))
-                }
-                Event::Trimmed { point } => Ok(SourceEvent::Trimmed(point)),
-                Event::Progress { upto } => Ok(SourceEvent::Progress(upto)),
+            Ok::<_, String>(stream::unfold((subscription, policy), async |(mut subscription, mut policy)| {
+                let event = match subscription.next().await? {
+                    Ok(Event::Record { number, record }) => Ok(SourceEvent::Record(number, policy.apply(record).await)),
+                    Ok(Event::Trimmed { point }) => Ok(SourceEvent::Trimmed(point)),
+                    Ok(Event::Progress { upto }) => Ok(SourceEvent::Progress(upto)),
+                    Err(error) => Err(error.to_string()),
+                };
+                Some((event, (subscription, policy)))
             }))
         };
         subscribed.try_flatten_stream().boxed()
@@ -153,6 +155,33 @@ impl Source for Records {
             None => self.backlog_of_color(from).await,
         }
         .map_err(read_failure)
+    }
+}
+
+/// A color's compaction policy, which names the headers of its keys.
+struct Policy {
+    log: Log,
+    compaction: Option<Compaction>,
+    loaded_at: Instant,
+}
+
+impl Policy {
+    async fn load(log: Log) -> Result<Self, ColorError> {
+        // An invalid policy compacts nothing.
+        let compaction = Compaction::of(&log.labels().await?).unwrap_or_default();
+        Ok(Self { log, compaction, loaded_at: Instant::now() })
+    }
+
+    /// Gives a record its key. The policy can change at any time, but matters only for records with headers.
+    async fn apply(&mut self, record: Record) -> Record {
+        if record.headers().next().is_some() && self.loaded_at.elapsed() >= POLICY_MAX_AGE {
+            match Self::load(self.log.clone()).await {
+                Ok(current) => *self = current,
+                // The subscription reports a failure that lasts.
+                Err(_) => self.loaded_at = Instant::now(),
+            }
+        }
+        with_kafka_key(record, self.compaction.as_ref())
     }
 }
 

@@ -5,7 +5,7 @@ use flexlog_functions::{ConsumedRecord, Consumer, Ctx, Error, Keyed};
 use flexlog_protocol::labels::KAFKA_PARTITIONS;
 use serde_json::json;
 
-use super::{Cluster, RECEIVE, consumer_when, next, receiving};
+use super::{Cluster, RECEIVE, consumer_when, eventually, next, receiving};
 
 const PARSE: Keyed<ConsumedRecord, i64> = Keyed::new("parse");
 
@@ -82,4 +82,15 @@ async fn a_compacted_color_has_the_keys_and_tombstones_of_its_policy() {
     let _functions = worker.consumer("orders", Consumer::new("orders", RECEIVE).topic()).start().await.unwrap();
     let record = next(&mut received).await;
     assert_eq!((record.key.as_deref(), record.tombstone), (Some("ann"), true));
+
+    // The running consumer follows a change of the policy.
+    let policy = flexlog_client::Compaction::with_headers("id", "gone");
+    log.set_compaction(Some(&policy)).await.unwrap();
+    let received = tokio::sync::Mutex::new(received);
+    let check = async || {
+        log.append_record(policy.record("bob", None).unwrap()).await.unwrap();
+        let key = next(&mut *received.lock().await).await.key;
+        if key.as_deref() == Some("bob") { Ok(()) } else { Err(format!("{key:?}")) }
+    };
+    eventually("a key of the new policy", check).await;
 }
