@@ -1,4 +1,5 @@
 import { type FailureKind, Failure } from "./errors.js";
+import { thrownTo } from "./turns.js";
 
 /** Something that a function has begun. It runs whether or not it is awaited, and it works wherever a promise does. */
 export interface Operation<T> extends Promise<T> {
@@ -26,6 +27,8 @@ export interface Owner {
   onAwait(isEndedWait: boolean): boolean;
   /** Calls `reject` within this turn. */
   throwCancellation(op: number, reject: () => void): void;
+  /** Nothing has caught an error. Returns what to call if something does after all. */
+  onUnhandledRejection(error: unknown): () => void;
 }
 
 function ignore(): void {}
@@ -170,7 +173,7 @@ export class Pending<T> implements Operation<T> {
     return (this.#promise ??= new Promise((resolve, reject) => {
       this.#watch((outcome) => {
         if ("value" in outcome) return resolve(outcome.value as T);
-        const fail = () => reject(new Failure(outcome.message, { kind: outcome.kind }));
+        const fail = () => reject(thrownTo(this.#owner, new Failure(outcome.message, { kind: outcome.kind })));
         if (outcome.cancelledOp === undefined) fail();
         else this.#owner.throwCancellation(outcome.cancelledOp, fail);
       });

@@ -9,13 +9,14 @@ import { logError } from "./warnings.js";
 type Task = () => void;
 /** Returns what to call if the rejection is handled after all. */
 type OnRejection = (error: unknown) => Task;
+type RejectionEvent = Event & { reason: unknown; promise: object };
 type Emit = (event: string, ...values: unknown[]) => boolean;
 
 /** The globals that only some runtimes have. */
 const optional = globalThis as {
   setImmediate?: (task: Task) => unknown;
   process?: { emit: Emit; versions?: { node?: string } };
-  addEventListener?: (type: string, listener: (event: Event & { reason: unknown }) => void) => void;
+  addEventListener?: (type: string, listener: (event: RejectionEvent) => void) => void;
 };
 
 // Captured now, so that a test's fake timers do not stop the turns.
@@ -29,7 +30,15 @@ const isNode = !isDeno && !("Bun" in globalThis || "WebSocketPair" in globalThis
 let currentTurn: OnRejection | undefined;
 /** Elsewhere, turns of several calls may overlap. */
 let openTurns = 0;
+/** So there, a rejection is traced to its call by its error. */
+const origins = new WeakMap<object, { onUnhandledRejection: OnRejection }>();
 let isContaining = false;
+
+/** Notes the call to which an error is thrown, and returns the error. */
+export function thrownTo<E extends Error>(call: { onUnhandledRejection: OnRejection }, error: E): E {
+  if (!isNode) origins.set(error, call);
+  return error;
+}
 
 /** Calls `task` after all pending promise callbacks have run. */
 export function defer(task: Task): void {
@@ -76,10 +85,13 @@ function containInNode(process: { emit: Emit }): void {
   };
 }
 
-// The rejection's call is unknown here. It takes its course if the function awaits it, and is printed in case not.
-function containInDeno(): void {
+// The call of any other error is unknown. It takes its course if the function awaits it, and is printed in case not.
+function containElsewhere(): void {
+  const contained = new WeakMap<object, Task | undefined>();
+  optional.addEventListener?.("rejectionhandled", ({ promise }) => contained.get(promise)?.());
   optional.addEventListener?.("unhandledrejection", (event) => {
-    if (openTurns === 0) return;
+    contained.set(event.promise, origins.get(event.reason as object)?.onUnhandledRejection(event.reason));
+    if (!isDeno || openTurns === 0) return;
     event.preventDefault();
     if (asFailure(event.reason) === undefined) logError(undefined, "an async helper has failed", event.reason);
   });
@@ -89,6 +101,6 @@ function containInDeno(): void {
 export function containRejections(): void {
   if (isContaining) return;
   isContaining = true;
-  if (isDeno) containInDeno();
-  else if (isNode && optional.process) containInNode(optional.process);
+  if (isNode && optional.process) containInNode(optional.process);
+  else containElsewhere();
 }

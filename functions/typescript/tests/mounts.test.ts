@@ -56,6 +56,17 @@ for (const { name, streams, skip, start: startRuntime } of RUNTIMES) {
       return (await exchange(new Signer(), start("lateAwait", isBug), answer(0), answer(1))).at(-1);
     };
     assert.deepEqual(await late(false), { end: { fail: { kind: "failed", message: "declined" } } });
+    const refusal = { answer: { op: 0, now: 2000, fail: { kind: "failed", message: "too large" } } };
+    const refused = async (isCaught: boolean, ...answers: object[]) => {
+      return (await exchange(new Signer(), start("refusedHelper", isCaught), ...answers)).at(-1);
+    };
+    for (const answers of [
+      [refusal, answer(1)],
+      [answer(1), refusal],
+    ]) {
+      assert.match((await refused(false, ...answers)).stuck.message, /never awaited its 'write'/);
+      assert.deepEqual(await refused(true, ...answers), { end: { done: null } });
+    }
     const errorsBeforeBug = errors();
     assert.match((await late(true)).stuck.message, /RangeError: a planted bug/);
     assert.equal(errorsBeforeBug, "");

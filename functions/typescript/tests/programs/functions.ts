@@ -77,6 +77,13 @@ export const lateAwait = fn("lateAwait", async (ctx, isBug: boolean) => {
   await second;
 });
 
+/** Its helper does not catch a refusal. The function does so later, or never. */
+export const refusedHelper = fn("refusedHelper", async (ctx, isCaught: boolean) => {
+  const helper = (async () => void (await ctx.write(counters, "refused", 1)))();
+  await ctx.sleep(100);
+  if (isCaught) await helper.catch(() => undefined);
+});
+
 /** Its operations depend on the order of the answers. The last sleep suspends it, so that order has to be replayed. */
 export const combine = fn("combine", async (ctx) => {
   const ended: number[] = [];
@@ -97,4 +104,4 @@ export const combine = fn("combine", async (ctx) => {
   return settled.map((each) => (each.status === "fulfilled" ? each.value : null));
 });
 
-export const functions = [add, echo, tour, approve, approvalOf, foreign, deep, lateAwait, combine];
+export const functions = [add, echo, tour, approve, approvalOf, foreign, deep, lateAwait, refusedHelper, combine];
