@@ -22,7 +22,7 @@ const MAX_LATE: u32 = 250;
 pub(crate) struct ForgetArgs {
     /// The color.
     color: String,
-    /// The tags to forget [default: all tags whose records are trimmed].
+    /// The tags to forget [default: all that a trim of the color has left without records].
     #[arg(value_name = "TAG", value_parser = tags::known)]
     tags: Vec<Tag>,
     /// Read more tags from this file, one per line.
