@@ -102,7 +102,8 @@ impl<T> Chunks<T> {
     }
 
     fn memory(&self) -> usize {
-        self.0.iter().map(|chunk| chunk.capacity() * size_of::<T>()).sum()
+        // All later chunks are allocated whole.
+        self.0.first().map_or(0, |first| first.capacity() + (self.0.len() - 1) * Self::LEN) * size_of::<T>()
     }
 }
 

@@ -93,6 +93,8 @@ impl Run {
 pub(crate) struct ColorIndex {
     trim: Option<SeqNum>,
     runs: VecDeque<Run>,
+    /// The sum of the capacities of the runs.
+    capacity: usize,
     /// The tag index, if any record has a tag.
     tagged: Option<Box<TagIndex>>,
     pub(crate) zones: Zones,
@@ -103,8 +105,10 @@ pub(crate) struct ColorIndex {
 pub(crate) struct Index {
     by_color: FxHashMap<Color, usize>,
     colors: Vec<ColorIndex>,
-    /// The color that was looked up last.
+    /// The color that was looked up last. Only that one can change.
     last: Option<(Color, usize)>,
+    /// The memory of all other colors.
+    other_bytes: usize,
     records: u64,
     /// The colors whose tag indexes still have trimmed numbers.
     with_trimmed_tags: BTreeSet<Color>,
@@ -115,17 +119,33 @@ impl Index {
     fn color(&mut self, color: Color) -> &mut ColorIndex {
         let nth = match self.last {
             Some((last, nth)) if last == color => nth,
-            _ => {
-                let next = self.colors.len();
-                let nth = *self.by_color.entry(color).or_insert(next);
-                if nth == next {
-                    self.colors.push(ColorIndex::default());
-                }
-                self.last = Some((color, nth));
-                nth
-            }
+            _ => self.switch_to(color),
         };
         &mut self.colors[nth]
+    }
+
+    /// Makes `color` the last one, adds it if it is new, and returns its place.
+    fn switch_to(&mut self, color: Color) -> usize {
+        self.other_bytes += self.last_bytes();
+        let next = self.colors.len();
+        let nth = *self.by_color.entry(color).or_insert(next);
+        self.last = Some((color, nth));
+        if nth == next {
+            self.colors.push(ColorIndex::default());
+        } else {
+            self.other_bytes -= self.last_bytes();
+        }
+        nth
+    }
+
+    fn last_bytes(&self) -> usize {
+        self.last.map_or(0, |(_, nth)| self.colors[nth].bytes())
+    }
+
+    /// Counts the memory again, after a change to several colors.
+    fn recount(&mut self) {
+        self.last = None;
+        self.other_bytes = self.colors.iter().map(ColorIndex::bytes).sum();
     }
 
     /// The index of one color, for callers that make several lookups in it.
@@ -177,6 +197,7 @@ impl Index {
         for index in &mut self.colors {
             index.zones = Zones::default();
         }
+        self.recount();
     }
 
     /// Points a number at `loc`, unless it is trimmed. Returns its previous location.
@@ -248,7 +269,7 @@ impl Index {
             if skipped < run.locs.len() {
                 break;
             }
-            index.runs.pop_front();
+            index.remove_run(0);
         }
         if index.untag(|tagged| tagged.trim(upto)) {
             self.with_trimmed_tags.insert(color);
@@ -284,7 +305,7 @@ impl Index {
             run.skipped += 1;
         }
         if run.skipped == run.locs.len() {
-            index.runs.remove(nth);
+            index.remove_run(nth);
         }
         let tags = index.untag(|tagged| tagged.forget(number));
         self.records -= 1;
@@ -309,7 +330,7 @@ impl Index {
             self.colors.push(std::mem::take(&mut old[*nth]));
             *nth = self.colors.len() - 1;
         }
-        self.last = None;
+        self.recount();
     }
 
     /// The trim points of all colors that have one.
@@ -349,21 +370,23 @@ impl Index {
         self.records
     }
 
-    /// Approximate memory usage in bytes.
+    /// Approximate memory usage in bytes. Its time does not depend on the number of colors.
     pub(crate) fn bytes(&self) -> u64 {
-        let of_run = |run: &Run| size_of::<Run>() + run.locs.capacity() * size_of::<Loc>();
-        let of_color = |index: &ColorIndex| {
-            size_of::<ColorIndex>()
-                + index.zones.bytes()
-                + index.runs.iter().map(of_run).sum::<usize>()
-                + index.tagged.as_ref().map_or(0, |tagged| tagged.bytes())
-        };
         let map = self.by_color.capacity() * size_of::<(Color, usize)>();
-        (map + self.colors.iter().map(of_color).sum::<usize>()) as u64
+        (map + self.other_bytes + self.last_bytes()) as u64
     }
 }
 
 impl ColorIndex {
+    fn bytes(&self) -> usize {
+        let runs = self.runs.len() * size_of::<Run>() + self.capacity * size_of::<Loc>();
+        size_of::<Self>() + runs + self.zones.bytes() + self.tagged().map_or(0, TagIndex::bytes)
+    }
+
+    fn remove_run(&mut self, nth: usize) {
+        self.capacity -= self.runs.remove(nth).map_or(0, |run| run.locs.capacity());
+    }
+
     /// The color's tag index.
     pub(crate) fn tagged(&self) -> Option<&TagIndex> {
         self.tagged.as_deref()
@@ -451,16 +474,16 @@ impl ColorIndex {
     fn put(&mut self, number: SeqNum, loc: Loc) -> bool {
         if let Some(run) = self.runs.back_mut()
             && let Some(offset) = run.offset(number)
+            && (run.locs.len()..=run.locs.len() + MAX_FILLED_GAP as usize).contains(&offset)
+            && offset < MAX_RUN_LEN
         {
-            if offset == run.locs.len() && offset < MAX_RUN_LEN {
-                run.locs.push(loc);
-                return true;
-            }
-            if offset > run.locs.len() && offset < MAX_RUN_LEN && offset - run.locs.len() <= MAX_FILLED_GAP as usize {
+            let capacity = run.locs.capacity();
+            if offset > run.locs.len() {
                 run.locs.resize(offset, NONE);
-                run.locs.push(loc);
-                return true;
             }
+            run.locs.push(loc);
+            self.capacity += run.locs.capacity() - capacity;
+            return true;
         }
         self.put_anywhere(number, loc)
     }
@@ -482,7 +505,9 @@ impl ColorIndex {
             }
             return free;
         }
-        self.runs.insert(after, Run { first: number, locs: vec![loc], skipped: 0 });
+        let run = Run { first: number, locs: vec![loc], skipped: 0 };
+        self.capacity += run.locs.capacity();
+        self.runs.insert(after, run);
         true
     }
 }
@@ -564,6 +589,29 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_counted_memory_is_that_of_all_colors(
+            steps in proptest::collection::vec((0u64..4, 0u32..300, 1u32..20, 0u8..8), 1..60),
+        ) {
+            let mut index = Index::default();
+            for (color, counter, count, action) in steps {
+                let (color, first) = (Color(color), n(1, counter));
+                match (action, index.find(color, first)) {
+                    (0, _) => _ = index.trim(color, first),
+                    (1, _) => index.discard_zones(),
+                    (2, Some(loc)) => _ = index.forget(color, first, loc),
+                    (3, Some(_)) => index.void(color, first, count),
+                    (_, Some(_)) => index.tag(color, first, &Tag::new(vec![count as u8]).unwrap()),
+                    (_, None) => _ = index.insert_summed(color, first, count, 8, Some(AppendSums::default())),
+                }
+                for color in &index.colors {
+                    prop_assert_eq!(color.capacity, color.runs.iter().map(|run| run.locs.capacity()).sum::<usize>());
+                }
+                let all: usize = index.colors.iter().map(ColorIndex::bytes).sum();
+                prop_assert_eq!(index.other_bytes + index.last_bytes(), all);
+            }
+        }
+
         #[test]
         fn behaves_like_a_map(
             steps in proptest::collection::vec((0u32..3, 0u32..300, 1u32..20, 0u8..8), 1..60),
