@@ -176,7 +176,7 @@ fn after_a_disk_refused_writes_only_what_it_has_counts() {
 
     // What can be read in memory now is not on the disk. Some kernels refuse to read it until the next mount.
     let server = try_up(&disk, &[]).unwrap_or_else(|errors| {
-        assert!(errors.contains("Input/output error") && errors.contains("remount its file system"), "{errors}");
+        assert!(errors.contains("is in a bad block") && errors.contains("remount its file system"), "{errors}");
         disk.power_cycle();
         up(&disk, &[])
     });
