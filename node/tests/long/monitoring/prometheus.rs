@@ -113,6 +113,8 @@ fn prometheus_scrapes_a_node_and_has_data_for_every_panel() {
             Some((left, right)) if right.parse::<f64>().is_ok() => format!("{left}{sign}bool {right}"),
             _ => query,
         });
+        // Likewise, what an alert would miss is there.
+        let query = query.replace("absent(", "count(");
         let path = format!("/api/v1/query?query={}", utf8_percent_encode(&query, NON_ALPHANUMERIC));
         until(&format!("data for {query}"), || {
             let (status, body) = api.get(&path)?;
