@@ -528,17 +528,14 @@ impl Entry {
             Some((1 | 2, entry)) => legacy::decode(entry),
             Some((format, _)) => {
                 return Err(format!(
-                    "the log has records of format {format}, and this program knows {SEEDED_FORMAT}: use a newer one. \
-                     {FOREIGN_ADVICE}"
+                    "the log has records of format {format}, and this program knows {SEEDED_FORMAT}: use a newer one"
                 ));
             }
-            None => return Err(format!("the application's color has an empty record. {FOREIGN_ADVICE}")),
+            None => return Err("the application's color has an empty record: does another program use it?".to_owned()),
         };
-        decoded.map_err(|_| format!("a record of the application is damaged: restore the log. {FOREIGN_ADVICE}"))
+        decoded.map_err(|_| "a record of the application is damaged: restore the log".to_owned())
     }
 }
-
-const FOREIGN_ADVICE: &str = "If another program uses that color, give the application another name";
 
 type EncodeError = postcard::SerializerError<!, !>;
 type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;

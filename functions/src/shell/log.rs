@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use flexlog_client::{AppendError, Client, Condition, Event, PrevOutcome, Record};
 use flexlog_protocol::api::{AppendRefusal, functions_state_of};
+use flexlog_protocol::topic::ID_LABEL;
 use flexlog_protocol::{RecordError, SeqNum, Tag};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -101,7 +102,7 @@ impl Color {
     }
 }
 
-/// Refuses an application whose color has another program's records, or newer ones, before a worker writes to it.
+/// Refuses a color that is in use, but not by workers, before this one writes to it. They would trim it.
 pub(super) async fn check_color(client: &Client, application: &str) -> Result<(), Error> {
     let log = match client.existing_color(application).await {
         Ok(log) => log.uncommitted(),
@@ -109,17 +110,42 @@ pub(super) async fn check_color(client: &Client, application: &str) -> Result<()
         Err(error) => return Err(Error::of(error)),
     };
     let failures = Failures::default();
-    loop {
-        match log.read_prev(SeqNum::MAX).await {
-            Ok(PrevOutcome::Record { record, .. }) => {
-                let refusal = |why| Error::Failed(format!("cannot use the color '{application}': {why}"));
-                return Entry::of(record.payload()).map(drop).map_err(refusal);
-            }
-            Ok(PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing) => return Ok(()),
+    let last_record = async |tag: Option<Tag>| loop {
+        let last = match &tag {
+            Some(tag) => log.tag(tag.clone()).read_prev(SeqNum::MAX).await,
+            None => log.read_prev(SeqNum::MAX).await,
+        };
+        match last {
+            Ok(PrevOutcome::Record { record, .. }) => return Ok(Some(record)),
+            Ok(PrevOutcome::Trimmed { .. } | PrevOutcome::Nothing) => return Ok(None),
             Err(error) if error.is_retryable() => failures.pause(error).await,
             Err(error) => return Err(Error::of(error)),
         }
+    };
+    // In this order, since another worker may write the application's first record meanwhile.
+    let has_records = last_record(None).await?.is_some();
+    if let Some(indexed) = last_record(Some(tags::index())).await? {
+        return Entry::of(indexed.payload()).map(drop).map_err(Error::Failed);
     }
+    let user = if has_records {
+        "has another program's records"
+    } else if log.labels().await.map_err(Error::of)?.contains_key(ID_LABEL) {
+        "is a Kafka topic"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Failed(format!("the color '{application}' {user}: give the application another name")))
+}
+
+/// Whether another program has appended a record. One of a newer release has a tag of the application.
+fn is_foreign(record: &Record) -> bool {
+    !record.tags().iter().any(tags::is_own) && Entry::of(record.payload()).is_err()
+}
+
+/// Reports a record that another program has appended to one of the application's colors.
+pub(super) fn warn_of_foreign(log: &flexlog_client::Log, number: SeqNum) {
+    let color = log.name();
+    tracing::warn!(%number, color, "another program's record is ignored, and will be trimmed: use another color");
 }
 
 fn records_of(foreign: &Foreign, lane: &Tag) -> Result<Vec<Record>, RecordError> {
@@ -262,7 +288,10 @@ impl Follower {
             match subscription.next().await? {
                 Ok(Event::Record { number, record }) => {
                     self.next = number.above();
-                    return Some(Followed::Record(number, record.into_payload()));
+                    if !is_foreign(&record) {
+                        return Some(Followed::Record(number, record.into_payload()));
+                    }
+                    warn_of_foreign(&self.log, number);
                 }
                 Ok(Event::Trimmed { point }) => {
                     self.next = point.above();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
-use flexlog_client::{Client, Log};
+use flexlog_client::{Client, ColorSpec, Log};
 use flexlog_functions::conformance::{self, Fixture};
 use flexlog_functions::{Cell, LogStore, Mode, Redb, Store, StoreError, Table, Worker};
 use flexlog_protocol::SeqNum;
@@ -246,4 +246,19 @@ async fn a_worker_leaves_another_programs_color_untouched() {
         assert_eq!(log.stats().await.unwrap().count, 1);
         assert!(cluster.client.existing_color(&format!("{name}.functions-state")).await.is_err());
     }
+    let topic = ColorSpec::new("orders").label(flexlog_protocol::topic::ID_LABEL, "1");
+    cluster.client.ensure_color(topic).await.unwrap();
+    let error = Worker::cluster(cluster.client.clone(), "orders", cluster.new_path()).start().await.err().unwrap();
+    assert_has(&error.to_string(), &["'orders' is a Kafka topic"]);
+}
+
+#[tokio::test]
+async fn a_stray_record_does_not_stop_an_application() {
+    let cluster = Cluster::start().await;
+    let store = Redb::open(&cluster.new_path()).unwrap();
+    let start = async || Worker::new(cluster.client.clone(), "shop", store.clone()).start().await.unwrap();
+    start().await.drain().await;
+    let stray = cluster.client.color("shop").await.unwrap().append("oops").await.unwrap();
+    let _functions = start().await;
+    eventually("the floor passes the record", async || store.get("t", "").await.unwrap().1 > stray).await;
 }

@@ -44,3 +44,9 @@ pub(crate) fn stripe(stripe: u16) -> Tag {
 pub(crate) fn is_permanent(tag: &Tag) -> bool {
     matches!(tag.as_bytes().first(), Some(b'm' | b'c'))
 }
+
+/// Whether a tag has a form of which every record of an application has one.
+pub(crate) fn is_own(tag: &Tag) -> bool {
+    let bytes = tag.as_bytes();
+    matches!((bytes.first(), bytes.len()), (Some(b's' | b'k'), 17) | (Some(b't'), 9) | (Some(b'i' | b'm'), 1))
+}

@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 
 use super::Shared;
 use crate::core::log_store::{Entry, Failed, Head, State};
+use crate::shell::log::warn_of_foreign;
 
 const PAUSE: Duration = Duration::from_millis(200);
 /// The most records in one transaction, and their bytes.
@@ -114,7 +115,7 @@ async fn next_batch(shared: &Shared, records: &mut Subscription) -> Result<Optio
             Event::Record { number, record } => {
                 let entry = Entry::decode(number, record.payload())?;
                 if entry.nonce == Entry::FOREIGN {
-                    tracing::warn!(%number, color = shared.log.name(), "another program's record is ignored");
+                    warn_of_foreign(&shared.log, number);
                 }
                 let Some(entry) = with_parts(shared, entry).await? else { return Ok(None) };
                 bytes += entry.body.len();
