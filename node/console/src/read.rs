@@ -155,9 +155,10 @@ impl Stream {
             }
             Event::Trimmed { point } if self.has_position.get() && !self.mode.skip_trimmed => {
                 output.flush()?;
+                let (name, under) = (&self.label.name, if self.tagged.is_some() { " under this tag" } else { "" });
                 Err(Stop::Failed(format!(
-                    "{} was trimmed up to {point} before it was read that far: add --skip-trimmed to continue after it",
-                    self.label.name
+                    "{name} was trimmed up to {point}{under} before it was read that far: add --skip-trimmed to \
+                     continue after it"
                 )))
             }
             Event::Trimmed { point } => output.trimmed(&self.label, point),
