@@ -305,6 +305,10 @@ impl Rights {
             }
             _ => "its certificate is not that of one of the cluster's processes".to_owned(),
         };
+        // An audit log would tell the next start that rights were on.
+        if !self.access.is_on() {
+            return AccessRefusal::Unauthenticated.text(format!("this cluster admits only its own nodes, and {why}"));
+        }
         let audit_key = AuditKey {
             requester: Requester { principal: shown.certificate.unwrap_or(ANYONE).into(), ..Requester::node() },
             action: "connect-as-node",
@@ -312,8 +316,7 @@ impl Rights {
             outcome: Outcome::Unauthenticated,
         };
         self.access.audit.count(audit_key, 1, Cost { records: 0, bytes: 0 }, None);
-        let rule = if self.access.is_on() { "checks rights" } else { "admits only its own nodes" };
-        AccessRefusal::Unauthenticated.text(format!("this cluster {rule}, and {why}"))
+        AccessRefusal::Unauthenticated.text(format!("this cluster checks rights, and {why}"))
     }
 
     /// Completes when rights are on.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::Hello;
+use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::net::proof::{Cipher, Proof, SharedKey, TAG_BYTES};
 use flexlog_protocol::net::{ConnectError, Connection, tcp};
 use flexlog_protocol::wire::Message;
@@ -71,10 +71,18 @@ pub(super) async fn dial<Out: Message, In: Message>(
     if key.read().is_empty() && !key.is_shared() {
         return tcp::connect_via(address, via, hello, Some(Bytes::new()), timeout).await;
     }
-    let reason = match tcp::connect_proving(address, via, hello, key, timeout).await? {
+    // 0.1.3 audits a node that sends no key, and then turns rights on at its next start. So it is asked as a client.
+    let may_send = key.may_be_sent();
+    let first = Hello { role: if may_send { Role::Client } else { hello.role }, ..*hello };
+    let mut proof = tcp::connect_proving(address, via, &first, key, timeout).await?;
+    if first.role != hello.role && !matches!(proof, Proof::Unsupported(_)) {
+        drop(proof);
+        proof = tcp::connect_proving(address, via, hello, key, timeout).await?;
+    }
+    let reason = match proof {
         Proof::Valid(connection) => return Ok(connection),
         Proof::Unsupported(Err(reason)) if is_cluster_mismatch(&reason) => reason,
-        Proof::Unsupported(outcome) if key.may_be_sent() => {
+        Proof::Unsupported(outcome) if may_send => {
             drop(outcome);
             return tcp::connect_via(address, via, hello, Some(key.read()), timeout).await;
         }

@@ -136,3 +136,18 @@ async fn the_secret_is_sent_only_between_an_upgrade_and_its_finalization() {
     assert_refused(&upgraded).await;
     assert_refused(&start(true)).await;
 }
+
+#[tokio::test]
+async fn the_previous_release_sees_no_node_without_the_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    let key = key_in(folder.path(), SECRET).of_process(folder.path(), true);
+    let (listener, address) = listen().await;
+    let hello = Hello::node(ClusterId::default());
+    for (listener_key, first_claim) in [(None, NodeClaim::Keyless), (Some(&key), NodeClaim::Key)] {
+        let accepted = async { [accept(&listener, listener_key).await, accept(&listener, Some(&key)).await] };
+        let (dialed, accepted) = tokio::join!(dial(&address, &address, &hello, &key, TIMEOUT), accepted);
+        let _: ClientConnection = dialed.unwrap();
+        let seen = accepted.map(|(claim, connection)| (connection.hello.role, claim));
+        assert_eq!(seen, [(Role::Client, first_claim), (Role::Node, NodeClaim::Key)]);
+    }
+}
