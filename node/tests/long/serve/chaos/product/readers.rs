@@ -184,8 +184,14 @@ impl Round<'_> {
         let tag = read.tag.map(|tag| format!("&tag={tag}")).unwrap_or_default();
         let (http, mut position) = (self.cluster.http()?, String::new());
         loop {
-            let line = format!("GET /v1/colors/{}/records?{size}=100&uncommitted=true{tag}{position}", color.name);
-            let page = http.call(&line, "", "").map_err(describe)?;
+            let line = format!("GET /v1/colors/{}/records?{size}=100{tag}{position}", color.name);
+            let page = match http.call(&format!("{line}&uncommitted=true"), "", "").map_err(describe) {
+                // The previous release reads open transactions by default.
+                Err(why) if self.cluster.previous.is_some() && why.contains("unknown parameter 'uncommitted'") => {
+                    http.call(&line, "", "").map_err(describe)?
+                }
+                page => page?,
+            };
             let (records, earlier) = (page["records"].as_array().unwrap(), output.records.len());
             for line in records.iter().chain([&page]) {
                 output.push_json(line);
