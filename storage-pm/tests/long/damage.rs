@@ -5,20 +5,21 @@
 //! `verify` reports the fault. It never panics, returns a wrong record, or silently loses a significant bit.
 //!
 //! Insignificant bits belong to no log entry: the superblock pages after each copy, the padding of entries to a
-//! multiple of 8, the bytes after a segment's last entry, and segments that are not in the log.
+//! multiple of 8, the bytes after a segment's last entry, and segments that are not in the log. In an SSD file they
+//! are those of a block whose records are all trimmed.
 
 use std::io::Write;
 use std::ops::{AddAssign, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::small::{COLORS, FILE, Small, media_of, open, small, verify_store};
+use crate::small::{COLORS, FILE, Small, media_of, n, open, small, verify_store};
 use flexlog_protocol::Color;
 use flexlog_protocol::media::{LogStore, Query, ReadError, Recovered};
 use flexlog_protocol::{Attributes, Record, SeqNum, TraceContext};
 use flexlog_storage_pm::OpenError;
 use flexlog_storage_pm::device::SimMedia;
 use flexlog_storage_pm::inspect::list_entries;
-use flexlog_storage_pm::ssd::SimFolder;
+use flexlog_storage_pm::ssd::{SimFolder, locate};
 
 /// The number of damaged copies with each outcome.
 #[derive(Default, Debug)]
@@ -235,6 +236,9 @@ fn every_truncation_of_the_area() {
 #[test]
 fn every_flipped_bit_and_truncation_of_the_files() {
     let baseline = Baseline::new();
+    let block = locate(&baseline.small.folder, Color(2), n(0)).remove(0);
+    assert!(block.records.iter().all(|record| (record.0, record.1 <= n(2)) == (Color(2), true)), "{block:?}");
+    let trimmed = block.head.unwrap().start..block.body.end;
     for name in [FILE, "manifest"] {
         let bytes = baseline.small.folder.contents(name).unwrap();
         let mut sum = in_parallel(bytes.len() * 8 / stride(), |nth, count| {
@@ -242,7 +246,8 @@ fn every_flipped_bit_and_truncation_of_the_files() {
             let folder = baseline.small.folder.copy();
             assert!(folder.damage(name, bit / 8, &[bytes[bit / 8] ^ 1 << (bit % 8)]));
             let what = format!("bit {} of byte {} of {name}", bit % 8, bit / 8);
-            let outcome = baseline.check(&baseline.small.media, &folder, &[name], true, &what, count);
+            let is_significant = name != FILE || !trimmed.contains(&(bit / 8));
+            let outcome = baseline.check(&baseline.small.media, &folder, &[name], is_significant, &what, count);
             assert!(outcome != Outcome::Shorter, "{what} loses records");
         });
         sum += in_parallel(bytes.len(), |len, count| {
@@ -261,13 +266,13 @@ fn every_flipped_bit_and_truncation_of_the_files() {
 fn attributes_are_covered_by_the_checksum() {
     let Small { media, folder, .. } = small();
     let color = Color(9);
-    let number = crate::small::n(0);
+    let number = n(0);
     let trace = TraceContext::new([0xab; 16], [0xcd; 8], 1).unwrap();
     let plain = Record::new("payload").unwrap();
     let record = plain.clone().with_time(std::time::SystemTime::UNIX_EPOCH).with_trace_context(trace);
     let (mut store, _) = open(&media, &folder).unwrap();
     // The second copy is from a replica that keeps no attributes. The third proves that both were durable.
-    for (number, record) in [(number, &record), (number, &plain), (crate::small::n(1), &plain)] {
+    for (number, record) in [(number, &record), (number, &plain), (n(1), &plain)] {
         store.copy(color, number, std::slice::from_ref(record)).unwrap();
         let fence = store.fence().unwrap();
         store.wait(fence).unwrap();
