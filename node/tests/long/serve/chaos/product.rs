@@ -101,6 +101,8 @@ struct Round<'a> {
     pairs: &'a Mutex<Pairs>,
     /// Stops the background writer.
     is_filling: AtomicBool,
+    /// No node runs the previous release.
+    is_upgraded: AtomicBool,
     is_over: AtomicBool,
 }
 
@@ -194,6 +196,7 @@ fn run_seed(seed: u64, deadline: Instant, pairs: &Mutex<Pairs>) -> Option<()> {
         transaction: Mutex::default(),
         pairs,
         is_filling: AtomicBool::new(false),
+        is_upgraded: AtomicBool::new(!schedule.has_upgrade),
         is_over: AtomicBool::new(false),
     };
     round.cluster.guard(|| round.run(&schedule, deadline));

@@ -78,6 +78,8 @@ struct Output<'a> {
     records: Vec<(Place, Item)>,
     trimmed: Option<SeqNum>,
     after_first: &'a mut dyn FnMut(),
+    /// The previous release shows markers to a reader of open transactions.
+    skips_markers: bool,
 }
 
 impl Output<'_> {
@@ -92,9 +94,15 @@ impl Output<'_> {
     fn push_json(&mut self, line: &Value) {
         self.trimmed = self.trimmed.max(number(&line["trimmed"]));
         if let Some(number) = number(&line["number"]) {
-            assert!(!is_json_marker(line), "a reader gets the marker {number}");
+            if is_json_marker(line) {
+                return self.skip_marker(number);
+            }
             self.push(Place::Number(number), Item::from_json(line));
         }
+    }
+
+    fn skip_marker(&self, number: SeqNum) {
+        assert!(self.skips_markers, "a reader gets the marker {number}");
     }
 }
 
@@ -116,7 +124,8 @@ impl Round<'_> {
         let was_wide = color.log.color().is_wide();
         let stats = cluster.block_on(color.log.stats()).map_err(describe)?;
         let is_wide = was_wide || color.log.color().is_wide();
-        let mut output = Output { records: Vec::new(), trimmed: None, after_first };
+        let skips_markers = self.cluster.previous.is_some() && !read.reader.is_committed();
+        let mut output = Output { records: Vec::new(), trimmed: None, after_first, skips_markers };
         let outcome = match read.reader {
             Reader::Feed | Reader::CommittedFeed => self.read_feed(color, read, &mut output),
             Reader::Command => self.read_command(color, read, &mut output),
@@ -158,7 +167,7 @@ impl Round<'_> {
         let mut feed = self.cluster.block_on(log.feed(options)).map_err(describe)?;
         loop {
             match self.cluster.block_on(feed.next()).map_err(describe)? {
-                Event::Record { number, record } if is_marker(&record) => panic!("a reader gets the marker {number}"),
+                Event::Record { number, record } if is_marker(&record) => output.skip_marker(number),
                 Event::Record { number, record } => output.push(Place::Number(number), Item::from_native(&record)),
                 Event::Trimmed { point } => output.trimmed = Some(point),
                 Event::Progress { .. } => return Ok(()),

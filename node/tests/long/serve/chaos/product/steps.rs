@@ -4,6 +4,7 @@ mod faults;
 mod transactions;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
@@ -83,6 +84,8 @@ impl Round<'_> {
             Feature::Deletion => self.recreate(step.color, random),
             Feature::Files => self.fill_segment(color, random),
             Feature::Backup => self.back_up(),
+            // A restore asks for the upgrade of all nodes.
+            Feature::Restore if !self.is_upgraded.load(Ordering::Relaxed) => {}
             Feature::Restore => self.restore(step.color, random),
             Feature::FullDisk => self.fill_disks(step.color, random),
             Feature::Crash => self.crash(step, random),

@@ -144,6 +144,7 @@ impl Round<'_> {
             self.switch_program(node, Path::new(binary()));
             self.interleave(&Step { feature: Feature::Upgrade, color: node, seed: 0 }, &DISTURBED, random);
         }
+        self.is_upgraded.store(true, Ordering::Relaxed);
         self.set_on_all(Feature::Upgrade);
     }
 
