@@ -106,6 +106,13 @@ fn leader(addresses: &[String], node: usize) -> (usize, metadata_response::Metad
     })
 }
 
+fn settled_leader(addresses: &[String]) -> (usize, metadata_response::MetadataResponsePartition) {
+    until("all gateways name the same preferred leader and epoch", || {
+        let [a, b, c] = [0, 1, 2].map(|node| leader(addresses, node));
+        (a == b && b == c && a.1.isr_nodes.len() == 3 && a.1.leader_id == a.1.replica_nodes[0]).then_some(a)
+    })
+}
+
 #[test]
 fn the_status_and_a_metric_show_an_old_transaction_until_it_is_aborted() {
     let _turn = turn();
@@ -139,6 +146,8 @@ fn the_status_and_a_metric_show_an_old_transaction_until_it_is_aborted() {
 fn the_log_refuses_a_leader_that_has_not_heard_of_its_successor() {
     let _turn = turn();
     let (nodes, addresses) = cluster(3);
+    // Another leader, or another epoch, would rightly claim the partition anew.
+    settled_leader(&addresses);
     let produce =
         |value: u32| Kafka::connect(&addresses[leader(&addresses, 0).0]).produce("t", batch(NO_PRODUCER, [value]));
     until("the leader claims the partition", || produce(1));
@@ -156,12 +165,7 @@ fn the_log_refuses_a_leader_that_has_not_heard_of_its_successor() {
 fn leaders_change_with_rising_epochs_and_a_thawed_one_appends_nothing() {
     let _turn = turn();
     let (nodes, addresses) = cluster(3);
-    let agreed = || {
-        until("all gateways name the same preferred leader and epoch", || {
-            let [a, b, c] = [0, 1, 2].map(|node| leader(&addresses, node));
-            (a == b && b == c && a.1.isr_nodes.len() == 3 && a.1.leader_id == a.1.replica_nodes[0]).then_some(a)
-        })
-    };
+    let agreed = || settled_leader(&addresses);
     let produce = |node: usize, value: u32| Kafka::connect(&addresses[node]).produce("t", batch(NO_PRODUCER, [value]));
     let (first, before) = agreed();
     let other = (first + 1) % 3;
