@@ -74,12 +74,13 @@ pub(super) async fn dial<Out: Message, In: Message>(
     // 0.1.3 audits a node that sends no key, and then turns rights on at its next start. So it is asked as a client.
     let may_send = key.may_be_sent();
     let first = Hello { role: if may_send { Role::Client } else { hello.role }, ..*hello };
-    let mut proof = tcp::connect_proving(address, via, &first, key, timeout).await?;
-    if first.role != hello.role && !matches!(proof, Proof::Unsupported(_)) {
+    let mut proof = tcp::connect_proving(address, via, &first, key, timeout).await;
+    // A process that waits for the metadata admits no client.
+    if first.role != hello.role && !matches!(proof, Ok(Proof::Unsupported(Ok(_)))) {
         drop(proof);
-        proof = tcp::connect_proving(address, via, hello, key, timeout).await?;
+        proof = tcp::connect_proving(address, via, hello, key, timeout).await;
     }
-    let reason = match proof {
+    let reason = match proof? {
         Proof::Valid(connection) => return Ok(connection),
         Proof::Unsupported(Err(reason)) if is_cluster_mismatch(&reason) => reason,
         Proof::Unsupported(outcome) if may_send => {
