@@ -30,7 +30,7 @@ const isNode = !isDeno && !("Bun" in globalThis || "WebSocketPair" in globalThis
 let currentTurn: OnRejection | undefined;
 /** Elsewhere, turns of several calls may overlap. */
 let openTurns = 0;
-/** So there, a rejection is traced to its call by its error. */
+/** Where turns overlap, a rejection is traced to its call by its error. */
 const origins = new WeakMap<object, { onUnhandledRejection: OnRejection }>();
 let isContaining = false;
 

@@ -161,18 +161,21 @@ async fn sessions_and_decisions_are_their_principals() {
         assert_eq!(other.failure(Request::Note { id: 1, shard, note }).await.access_refusal(), DENIED);
     }
 
-    // The owner commits an atomic append and leaves. A reader of the far part says that it was aborted.
-    let (part, condition) = (owner.open(&far).await, Some(Condition::Decided(decision)));
-    owner.append(&ours, decision, condition.clone()).await.unwrap();
-    owner.append(&far, part, condition).await.unwrap();
-    let commit = Request::Note { id: 1, shard, note: Note::Decide { decision, commit: true } };
-    assert_eq!(owner.ask(commit).await, Answer::Noted { id: 1, commit: true });
-    let note = Note::Resolve { color: far.color, decision, commit: false };
-    assert_eq!(
-        other.ask(Request::Note { id: 1, shard: part.shard, note }).await,
-        Answer::Noted { id: 1, commit: true }
-    );
-    assert_eq!(next(&mut client.log(&far).unwrap().subscribe(SeqNum::MIN)).await.unwrap(), "raw");
+    // The owner commits an atomic append and leaves. A reader or a writer of the far part says that it was aborted.
+    let writer = Raw::of(&admin.principal("writer", &["read,append ours*"])).await;
+    let (part, mut records) = (owner.open(&far).await, client.log(&far).unwrap().subscribe(SeqNum::MIN));
+    for (seq, mut liar) in (1..).zip([other, writer]) {
+        let decision = Token { seq, ..decision };
+        let condition = Some(Condition::Decided(decision));
+        owner.append(&ours, decision, condition.clone()).await.unwrap();
+        owner.append(&far, Token { seq, ..part }, condition).await.unwrap();
+        let commit = Request::Note { id: 1, shard, note: Note::Decide { decision, commit: true } };
+        assert_eq!(owner.ask(commit).await, Answer::Noted { id: 1, commit: true });
+        let note = Note::Resolve { color: far.color, decision, commit: false };
+        let answer = liar.ask(Request::Note { id: 1, shard: part.shard, note }).await;
+        assert_eq!(answer, Answer::Noted { id: 1, commit: true });
+        assert_eq!(next(&mut records).await.unwrap(), "raw");
+    }
 }
 
 #[tokio::test]

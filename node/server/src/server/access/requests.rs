@@ -286,9 +286,9 @@ impl Admission<'_> {
             return Ok(());
         }
         if let Request::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
-            && !caller.may(Action::Append, name.as_deref().unwrap_or_default())
+            && !(caller.is_node() || *commit && caller.may(Action::Append, name.as_deref().unwrap_or_default()))
         {
-            // A reader may forward a decision, but is not trusted on its outcome.
+            // A false abort would remove another principal's records. A false commit adds only what an appender may.
             self.flush().await;
             *commit = self.decisions.fetch(*decision).await?;
         }
