@@ -77,6 +77,7 @@ fn shard(of: [usize; 3], limits: [u8; 5]) -> Case {
         dropping: 0,
         exchanges: false,
         fast: false,
+        evictions: 0,
     };
     Case { bounds: Bounds::Shard(bounds), fault: None }
 }
@@ -143,7 +144,20 @@ enum Color {
 /// Tokens of each shard; processes at the root, the inner position and each leaf; tail questions.
 fn tree(shape: Shape, color: Color, tokens: [u8; 2], tenures: [u8; 4], asks: u8) -> Case {
     let (inner, wide) = (matches!(shape, Deep), matches!(color, Wide));
-    Case { bounds: Bounds::Tree(tree::Bounds { inner, wide, tokens, tenures, asks, skips: false }), fault: None }
+    Case {
+        bounds: Bounds::Tree(tree::Bounds { inner, wide, tokens, tenures, asks, skips: false, evicts: false }),
+        fault: None,
+    }
+}
+
+/// The same with leaders and owners that may forget the color while it is idle.
+fn evicting(mut case: Case) -> Case {
+    match &mut case.bounds {
+        Bounds::Shard(bounds) => bounds.evictions = 1,
+        Bounds::Tree(bounds) => bounds.evicts = true,
+        _ => {}
+    }
+    case
 }
 
 /// The same with positions that do not wait for the shard without the color.
@@ -194,6 +208,8 @@ pub fn full() -> Vec<Case> {
         fast(shard([2, 2, 1], [2, 2, 1, 1, 0])),
         fast(shard([3, 3, 2], [2, 1, 1, 1, 0])),
         fast(dropping(1, shard([2, 2, 1], [2, 1, 2, 1, 0]))),
+        evicting(shard([2, 2, 1], [2, 2, 1, 0, 0])),
+        evicting(cut(1, shard([2, 2, 2], [2, 1, 0, 1, 0]))),
         mixed(staging(2, 2, 4)),
         fast(mixed(staging(2, 2, 4))),
         fast(mixed(staging(2, 3, 2))),
@@ -206,6 +222,9 @@ pub fn full() -> Vec<Case> {
         tree(Deep, Wide, [1, 1], [2, 2, 2, 1], 0),
         tree(Deep, Wide, [1, 1], [2, 1, 2, 1], 1),
         skipping(tree(Deep, Narrow, [2, 0], [2, 1, 2, 1], 0)),
+        evicting(tree(Flat, Narrow, [2, 0], [3, 1, 2, 1], 0)),
+        evicting(tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 1)),
+        evicting(tree(Deep, Narrow, [2, 0], [2, 1, 2, 1], 0)),
         expiring(sessions(Opening, [1, 1], [1, 1, 1])),
         sessions(Quiet, [2, 1], [0, 0, 0]),
         sessions(Appending, [1, 1], [0, 1, 1]),
@@ -227,7 +246,8 @@ pub fn quick() -> Vec<Case> {
         cut(1, shard([2, 2, 2], [2, 1, 0, 0, 0])),
         exchanging(dropping(3, shard([2, 3, 2], [2, 1, 1, 0, 0]))),
         fast(mixed(staging(2, 2, 2))),
-        skipping(tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 0)),
+        evicting(skipping(tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 0))),
+        evicting(shard([2, 2, 1], [2, 1, 0, 0, 0])),
         fast(shard([2, 2, 1], [2, 1, 1, 1, 0])),
         expiring(sessions(Opening, [1, 1], [0, 0, 1])),
         sessions(Quiet, [1, 1], [0, 1, 0]),
@@ -271,8 +291,10 @@ fn bounds_for(fault: Fault) -> Case {
         Fault::EpochReused => shard([2, 2, 1], [2, 2, 0, 0, 0]),
         Fault::OldGrantCounts => tree(Flat, Wide, [1, 2], [2, 1, 1, 1], 0),
         Fault::OwnerEpochReused | Fault::OwnerStartsEarly => tree(Flat, Wide, [1, 1], [2, 1, 1, 1], 0),
+        Fault::EndLoadedTooEarly => evicting(shard([2, 2, 1], [1, 1, 0, 0, 0])),
+        Fault::EndLeftToOwner => evicting(tree(Flat, Narrow, [2, 0], [2, 1, 1, 1], 0)),
         Fault::HoleOverRecord => tree(Flat, Narrow, [2, 0], [1, 1, 1, 1], 0),
-        Fault::ColorsShardSkipped => skipping(tree(Flat, Narrow, [2, 0], [2, 1, 1, 1], 0)),
+        Fault::ColorsShardSkipped => skipping(tree(Flat, Wide, [1, 1], [2, 1, 1, 1], 0)),
         Fault::TwoEnds => tree(Flat, Wide, [2, 1], [2, 1, 1, 1], 0),
         Fault::SealNotPassed | Fault::InnerAnswersEarly => tree(Deep, Wide, [2, 0], [2, 1, 1, 1], 0),
         Fault::GrantForLater => tree(Flat, Wide, [2, 1], [1, 1, 1, 1], 0),

@@ -42,6 +42,8 @@ pub enum Fault {
     InheritedEntryAcknowledged,
     /// A restart also drops the records of the member's uncommitted entries.
     UncommittedRecordDropped,
+    /// A leaf takes a color's end from a member whose commit is below the color's last entry.
+    EndLoadedTooEarly,
 
     // ---- staging ----
     /// A member stages a pulled append although it lacks the previous one, which it pulls from another peer.
@@ -82,8 +84,10 @@ pub enum Fault {
     OldParentTaken,
     /// A parent takes the report of a child that is older than the one in the metadata when the parent claimed its place.
     OldChildTaken,
-    /// A position goes on without the shard that has the color.
+    /// A position goes on without a shard that has a part of a wide color.
     ColorsShardSkipped,
+    /// A leaf ends an epoch only when the owner says where, although its report has left the color out.
+    EndLeftToOwner,
 
     // ---- sessions ----
     /// Any append under a known token counts as a retry.

@@ -50,6 +50,9 @@ pub struct Bounds {
     pub exchanges: bool,
     /// The fast path: members report records before they sync them, and one member's report is enough for a number.
     pub fast: bool,
+    /// How often a leaf may drop its state of the color, and load it from a member. A new leaf that starts without that
+    /// state is like one that drops it at once.
+    pub evictions: u8,
 }
 
 /// The model of one shard.
@@ -100,6 +103,10 @@ pub enum Action {
     Ask { leaf: u8 },
     /// A member confirms that it follows the leaf.
     Confirm { leaf: u8, member: u8 },
+    /// A leaf drops its state of the color.
+    Evict { leaf: u8 },
+    /// A leaf takes the color's end from a member that knows so many entries to be committed.
+    Load { leaf: u8, member: u8, commit: u8 },
 }
 
 impl Model for Shard {
@@ -186,6 +193,18 @@ impl Shard {
         }
     }
 
+    fn loading_steps(&self, state: &State, leaf: u8, actions: &mut Vec<Action>) {
+        let of = &state.leaves[usize::from(leaf) - 1];
+        let Some(evicted_at) = of.evicted_at else {
+            return actions.extend((state.evictions < self.bounds.evictions).then_some(Action::Evict { leaf }));
+        };
+        let least = if self.has(Fault::EndLoadedTooEarly) { 1 } else { evicted_at };
+        for member in of.in_force().iter().filter(|member| state.members[*member].follows == leaf) {
+            let commits = least..=of.commit.min(state.members[member].durable);
+            actions.extend(commits.map(|commit| Action::Load { leaf, member: member as u8, commit }));
+        }
+    }
+
     fn leaf_steps(&self, state: &State, actions: &mut Vec<Action>) {
         let Bounds { min_view, leaves, tokens, changes, asks, .. } = self.bounds;
         if state.leaves.len() < leaves {
@@ -222,9 +241,11 @@ impl Shard {
                 Phase::Recovering(_) | Phase::Stopped => {}
                 Phase::Serving => {
                     let complete = |token: &usize| self.is_complete(state, leaf, *token);
-                    for token in (0..tokens).filter(|_| leaf.adding.is_none()).filter(complete) {
+                    let may_write = leaf.adding.is_none() && leaf.evicted_at.is_none();
+                    for token in (0..tokens).filter(|_| may_write).filter(complete) {
                         actions.push(Action::Assign { leaf: name, token: token as u8 });
                     }
+                    self.loading_steps(state, name, actions);
                     if idle && state.changes < changes {
                         self.learner_steps(state, name, actions);
                     }
@@ -261,10 +282,11 @@ impl fmt::Display for Bounds {
         let dropping = if dropping > 0 { format!(", {dropping} that drop staged records") } else { String::new() };
         let exchanges = if self.exchanges { ", exchange" } else { "" };
         let fast = if self.fast { ", fast path" } else { "" };
+        let idle = if self.evictions > 0 { ", an idle color" } else { "" };
         write!(
             f,
             "{members} members of {replicas} replicas, views of {min_view} or more, {leaves} leaves, {tokens} tokens, \
-             {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}{dropping}{exchanges}{fast}"
+             {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}{dropping}{exchanges}{fast}{idle}"
         )
     }
 }

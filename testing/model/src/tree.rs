@@ -38,6 +38,8 @@ pub struct Bounds {
     pub asks: u8,
     /// Whether positions go on without the report of a shard that does not have the color.
     pub skips: bool,
+    /// Whether a leaf may drop its state of a narrow color, and leave the color out of its reports until it uses it.
+    pub evicts: bool,
 }
 
 /// The model of the tree.
@@ -74,6 +76,8 @@ pub enum Action {
     Ask { leaf: Node },
     /// All members of a shard confirm that they follow this leaf.
     Confirm { leaf: Node },
+    /// A leaf drops its state of the color.
+    Evict { leaf: Node },
 }
 
 impl Tree {
@@ -93,8 +97,8 @@ impl Tree {
 
     /// Whether a place waits for the report of its child at this index.
     fn awaits(&self, place: u8, index: usize) -> bool {
-        let skipped = if self.has(Fault::ColorsShardSkipped) { LEAF } else { LEAF + 1 };
-        self.below(place).get(index).is_some_and(|child| !self.bounds.skips || self.bounds.wide || *child != skipped)
+        let may_skip = self.bounds.skips && (!self.bounds.wide || self.has(Fault::ColorsShardSkipped));
+        self.below(place).get(index).is_some_and(|child| !may_skip || *child != LEAF + 1)
     }
 
     /// The shard that a token is for.
@@ -192,6 +196,10 @@ impl Tree {
                 if state.is_holder(node) && leaf.log.len() > state.settled[shard].len() {
                     actions.push(Action::Commit { leaf: node });
                 }
+                let is_idle = leaf.requests.is_empty() && leaf.question == Question::None && !leaf.log.is_empty();
+                if self.bounds.evicts && is_idle && !leaf.is_evicted {
+                    actions.push(Action::Evict { leaf: node });
+                }
                 // A color's tail is asked for where the color is.
                 let has_color = self.bounds.wide || shard == 0;
                 if has_color
@@ -279,6 +287,9 @@ impl fmt::Display for Bounds {
         let Self { inner, tokens: [first, second], tenures: [root, position, x, y], asks, .. } = *self;
         let inner = if inner { format!("{position} inner positions, ") } else { String::new() };
         write!(f, "{root} roots, {inner}{x} and {y} leaves, {first} and {second} tokens, {asks} tail questions")?;
+        if self.evicts {
+            f.write_str(", an idle color")?;
+        }
         if self.skips { f.write_str(", a missing shard") } else { Ok(()) }
     }
 }

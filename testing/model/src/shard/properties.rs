@@ -29,6 +29,7 @@ pub(super) fn all() -> Vec<Property<Shard>> {
         Property::always("I6: committed logs are alike, without gaps, an epoch has one end", |_, s: &State| {
             !s.history.broken.forked && i6(&s.history.settled)
         }),
+        Property::always("a leaf loads the end that its log has", |_, s: &State| !s.history.broken.loaded_wrong),
         Property::always("logs that seal to one leaf are prefixes of the longest", |_, s: &State| {
             !s.history.broken.diverged
         }),

@@ -84,6 +84,15 @@ pub(crate) fn assigned(log: &[Entry]) -> impl Iterator<Item = (usize, Number)> {
     })
 }
 
+/// The number after the last one in a log, and the epoch in which the color continues.
+pub(crate) fn end_of(log: &[Entry]) -> Option<(Number, u8)> {
+    log.iter().rev().find_map(|entry| match entry.body {
+        Body::Assign { number, .. } => Some((number.next(), number.epoch)),
+        Body::EpochEnd { end, next } => Some((end, next)),
+        Body::NewView(_) => None,
+    })
+}
+
 /// The view in force at the entry at `place` of a log.
 pub(crate) fn view_at(log: &[Entry], place: usize) -> Option<View> {
     log[..=place].iter().rev().find_map(|entry| if let Body::NewView(view) = entry.body { Some(view) } else { None })
@@ -173,6 +182,8 @@ pub(crate) struct Leaf {
     pub(crate) copy_end: u8,
     /// A tail question whose answer would be too low, and the members that have confirmed it.
     pub(crate) round: Option<Set>,
+    /// While it has no state of the color: the length of its log when it dropped that.
+    pub(crate) evicted_at: Option<u8>,
 }
 
 impl Leaf {
@@ -227,12 +238,15 @@ pub(crate) struct Broken {
     pub(crate) old_counted: bool,
     /// A tail question was answered with less than was acknowledged before it.
     pub(crate) tail_low: bool,
+    /// A leaf has loaded another end of the color than its log has.
+    pub(crate) loaded_wrong: bool,
 }
 
 /// A state of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub struct State {
     pub(crate) meta: Meta,
+    pub(crate) evictions: u8,
     pub(crate) leaves: List<Leaf, MAX_LEAVES>,
     pub(crate) members: [Member; REPLICAS],
     pub(crate) history: History,

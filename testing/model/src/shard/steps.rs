@@ -1,7 +1,7 @@
 //! What each step of the shard model does. [`Shard::actions`](super::Shard) says when it may be taken.
 
 use super::state::{
-    Body, Cas, Entry, Leaf, Number, Phase, Set, State, View, assigned, common_prefix, number_of, view_at,
+    Body, Cas, Entry, Leaf, Number, Phase, Set, State, View, assigned, common_prefix, end_of, number_of, view_at,
 };
 use super::{Action, Shard};
 use crate::fault::Fault;
@@ -55,6 +55,17 @@ impl Shard {
                 state.leaves[at(leaf)].round = Some(Set::default());
             }
             Action::Confirm { leaf, member } => self.confirm(state, at(leaf), index(member)),
+            Action::Evict { leaf } => {
+                state.evictions += 1;
+                let leaf = &mut state.leaves[at(leaf)];
+                leaf.evicted_at = Some(leaf.log.len() as u8);
+            }
+            Action::Load { leaf, member, commit } => {
+                let (leaf, committed) =
+                    (&mut state.leaves[at(leaf)], &state.members[index(member)].log[..index(commit)]);
+                leaf.evicted_at = None;
+                state.history.broken.loaded_wrong |= end_of(committed) != end_of(&leaf.log);
+            }
         }
     }
 
@@ -352,11 +363,7 @@ impl Shard {
         let epoch = self.epoch(leaf);
         let of = state.leaves[leaf];
         state.history.broken.asked_early |= self.missing_reports(state, &of, usize::from(token)) > 0;
-        let last = of.log.iter().rev().find_map(|entry| match entry.body {
-            Body::Assign { number, .. } => Some((number.next(), number.epoch)),
-            Body::EpochEnd { end, next } => Some((end, next)),
-            Body::NewView(_) => None,
-        });
+        let last = end_of(&of.log);
         let name = leaf as u8 + 1;
         let of = &mut state.leaves[leaf];
         if let Some((end, _)) = last.filter(|(_, goes_on)| *goes_on < epoch) {

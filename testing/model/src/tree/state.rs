@@ -249,6 +249,15 @@ pub(crate) struct Leaf {
     pub(crate) requests: List<Request, 3>,
     pub(crate) batches: u8,
     pub(crate) question: Question,
+    /// It has no state of the color.
+    pub(crate) is_evicted: bool,
+}
+
+impl Leaf {
+    /// The end of the color in its answer to a seal.
+    pub(crate) fn reported_end(&self) -> Number {
+        if self.is_evicted { Number::NONE } else { end_of(&self.log).0 }
+    }
 }
 
 /// What happened so far, for the properties alone.

@@ -19,6 +19,7 @@ impl Tree {
             Action::Request { leaf } => {
                 let tokens = self.uncounted(state, leaf);
                 let of = state.leaf(leaf);
+                of.is_evicted = false;
                 of.batches += 1;
                 let request = Request { batch: of.batches, tokens };
                 of.requests.push(request);
@@ -65,8 +66,10 @@ impl Tree {
                 state.asks += 1;
                 state.history.asked_at = state.highest_acked();
                 state.leaf(leaf).question = Question::Asked;
+                state.leaf(leaf).is_evicted = false;
                 self.say_up(state, leaf, Up::Ask);
             }
+            Action::Evict { leaf } => state.leaf(leaf).is_evicted = true,
             Action::Confirm { leaf } => {
                 state.leaf(leaf).question = Question::None;
                 state.history.tail_low = true;
@@ -185,7 +188,7 @@ impl Tree {
         if child.place != INNER {
             let of = state.leaf(child);
             of.parent = Some(parent.tenure);
-            let (end, _) = end_of(&of.log);
+            let end = of.reported_end();
             self.say_up(state, child, Up::Sealed { by: parent, end });
             return self.ask_again(state, child);
         }
@@ -337,7 +340,7 @@ impl Tree {
         let settled = state.settled[leaf.shard()];
         match message {
             Down::Seal(by) => {
-                let (end, _) = end_of(&state.leaf(leaf).log);
+                let end = state.leaf(leaf).reported_end();
                 self.say_up(state, leaf, Up::Sealed { by, end });
             }
             Down::Tail { number, end } => {
@@ -372,6 +375,9 @@ impl Tree {
     /// Writes the end of the epoch before `next`, unless the log has it or goes on in `next` already.
     fn end_epoch(&self, log: &mut Log, end: Number, next: u8) {
         let (last, goes_on) = end_of(log);
+        // A narrow color's numbers are all in this log, so its owner need not know of them.
+        let is_own = end == Number::NONE && !self.bounds.wide && !self.has(Fault::EndLeftToOwner);
+        let end = if is_own { last } else { end };
         if end == Number::NONE || goes_on >= next {
             return;
         }
