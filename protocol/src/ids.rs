@@ -91,6 +91,18 @@ impl Color {
         Some(Self(wide | (owner.0 as u64) << Self::SERIAL_BITS | serial))
     }
 
+    /// The id of an owner's [summary](crate::peer::ColorEnd::summary). No color has it, since a serial has a bit below
+    /// [`Self::SUCCESSOR`].
+    #[must_use]
+    pub const fn summary(owner: Position) -> Self {
+        Self((owner.0 as u64) << Self::SERIAL_BITS | Self::SUCCESSOR)
+    }
+
+    #[must_use]
+    pub const fn is_summary(self) -> bool {
+        self.0 == Self::summary(self.owner()).0
+    }
+
     /// The position that grants the color's numbers.
     #[must_use]
     pub const fn owner(self) -> Position {

@@ -7,6 +7,8 @@ use bytes::Bytes;
 
 /// The usual number of bytes that are appended to a journal at once.
 pub const JOURNAL_CHUNK_BYTES: usize = 512 << 10;
+/// The cluster's level from which checkpoints, snapshots and seal reports leave out idle colors.
+pub const IDLE_COLORS_LEVEL: u32 = 5;
 /// The memory that is budgeted for one tag slot, in bytes. It covers the longest tag.
 pub const TAG_SLOT_BYTES: u64 = 128;
 /// The default memory budget for a replica's tags: 2 GiB.

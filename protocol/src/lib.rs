@@ -13,7 +13,7 @@
 //! | messages between servers, and their retransmission | [`peer`], [`link`] |
 //! | the encoding of all messages; format versions; limits | [`wire`], [`version`], [`limits`] |
 //! | the storage traits | [`media`] |
-//! | utilities | [`backoff`], [`checksum`], [`tag_map`] |
+//! | utilities | [`backoff`], [`checksum`], [`table`], [`tag_map`] |
 //!
 //! **The transports are here too**, because clients and servers both need them. They and the file helpers are behind
 //! features:
@@ -60,6 +60,7 @@ pub mod record;
 pub mod refill;
 pub mod small_file;
 pub mod summary;
+pub mod table;
 pub mod tag_map;
 #[cfg(feature = "serde")]
 pub mod topic;

@@ -98,6 +98,19 @@ pub enum ToLeader {
     Release(Release),
     /// Asks for entries that turn these settled numbers into holes.
     Remove { color: Color, ranges: Vec<std::ops::Range<SeqNum>> },
+    /// The answer to [`ToMember::AskEnds`].
+    Ends(Box<Ends>),
+}
+
+/// The state of some colors as of a member's commit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Ends {
+    pub commit: Lsn,
+    /// The colors that were asked for.
+    pub asked: Vec<Color>,
+    /// Those of them that have numbers, and those that have had a change of phase.
+    pub colors: Vec<ColorEnd>,
+    pub phases: Vec<PhaseChange>,
 }
 
 /// A sealed member's report. Its commit point may lag, so entries above it may already be settled.
@@ -113,11 +126,12 @@ pub struct SealReport {
     pub entries: Vec<Arc<Entry>>,
     /// The staged appends that none of its entries assigns.
     pub staged: Vec<Staged>,
-    /// The colors that have numbers, as of commit.
+    /// The colors that have numbers, as of commit. A report with a [summary](ColorEnd::summary) above the first epoch
+    /// leaves out idle colors: narrow and open ones that none of its entries names.
     pub colors: Vec<ColorEnd>,
     /// The sessions open at commit.
     pub sessions: Vec<SessionId>,
-    /// The colors that have had a change of phase, as of commit.
+    /// The colors that have had a change of phase, as of commit, without those that are left out.
     pub phases: Vec<PhaseChange>,
 }
 
@@ -160,6 +174,19 @@ impl ColorEnd {
     #[must_use]
     pub fn narrow(color: Color, end: SeqNum, closed: bool) -> Self {
         Self { color, end, closed, stable: SeqNum::MIN, own: Vec::new() }
+    }
+
+    /// Stands for the colors of an owner that a report leaves out, and names the latest epoch among them. It also shows
+    /// that the cluster's level allows such reports.
+    #[must_use]
+    pub fn summary(owner: Position, latest: Epoch) -> Self {
+        Self { stable: SeqNum::first_of(latest), ..Self::narrow(Color::summary(owner), SeqNum::MIN, false) }
+    }
+
+    /// The latest epoch that has numbers, or that readers were told of.
+    #[must_use]
+    pub fn latest(&self) -> Epoch {
+        self.end.max(self.stable).epoch()
     }
 }
 
@@ -230,6 +257,8 @@ pub enum ToMember {
     CompareTimes,
     /// Answers a [`Release`]. `last` is the leader's last entry.
     ReleaseOutcome { ask: u64, is_written: bool, last: Lsn },
+    /// Asks for the state of colors that the leader does not have.
+    AskEnds(Vec<Color>),
 }
 
 /// A message of one leader incarnation, to or from a member.
@@ -318,6 +347,8 @@ pub enum PeerMessage {
     NextState { copy: u64 },
     /// Precedes the answer to a `Pull`: the sender's previous append of that session and color.
     Predecessor { token: Token },
+    /// Precedes `CopyFrom`: the learner has the state as of `commit`, and needs only what has changed since.
+    HasState { copy: u64, commit: Lsn },
 }
 
 /// The destination of a message.
@@ -359,7 +390,8 @@ pub enum ToParent {
         by: Incarnation,
         /// Copied from the request.
         nth: u32,
-        /// The colors with numbers, or followed, that the child does not own itself.
+        /// The colors with numbers, or followed, that the child does not own itself. Idle narrow ones may be replaced
+        /// by a [summary](ColorEnd::summary).
         colors: Vec<ColorEnd>,
         /// The shards below the child that the report leaves out.
         missing: BTreeSet<ShardId>,
@@ -383,6 +415,9 @@ pub enum ToParent {
     /// For each wide color, every number below the given one that the child was granted is settled or permanently lost.
     /// Cumulative.
     Settle(Vec<(Color, SeqNum)>),
+    /// These [successors](Color::is_successor) have numbers, although a report may have left them out. If the owner does
+    /// not learn that, it only skips some numbers.
+    Continue(Vec<Color>),
 }
 
 /// From a parent to its child.

@@ -23,6 +23,16 @@ macro_rules! limit {
     };
 }
 
+/// Counts entries of a map of colors or tags that a step visits. Tests check that idle ones cost nothing.
+#[macro_export]
+macro_rules! visit {
+    ($count:expr) => {
+        if cfg!(debug_assertions) {
+            $crate::probes::count_visits($count);
+        }
+    };
+}
+
 /// The simulator's side of the probes.
 #[derive(Clone, Copy, Debug)]
 pub struct Observer {
@@ -34,6 +44,7 @@ pub struct Observer {
 
 thread_local! {
     static OBSERVER: Cell<Option<Observer>> = const { Cell::new(None) };
+    static VISITS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Sets or removes the observer of this thread.
@@ -51,4 +62,14 @@ pub fn reach(name: &'static str) {
 /// The body of [`limit!`](crate::limit).
 pub fn limit<T: From<u16>>(name: &'static str, constant: T) -> T {
     OBSERVER.get().and_then(|observer| (observer.limit)(name)).map_or(constant, T::from)
+}
+
+/// The body of [`visit!`](crate::visit).
+pub fn count_visits(count: usize) {
+    VISITS.set(VISITS.get().wrapping_add(count));
+}
+
+/// The visits on this thread since the last call.
+pub fn take_visits() -> usize {
+    VISITS.take()
 }

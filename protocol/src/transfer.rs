@@ -162,6 +162,12 @@ impl Command {
             Self::SetTags { .. } | Self::Hold(_) | Self::Snapshot { .. } => None,
         }
     }
+
+    /// The color that it changes.
+    #[must_use]
+    pub fn color(&self) -> Option<Color> {
+        if let Self::SetTags { color, .. } = self { Some(*color) } else { Some(self.phase_change()?.color) }
+    }
 }
 
 /// The numbers for an imported append. It is refused unless the color ends at `after` in its shard, so an import has no

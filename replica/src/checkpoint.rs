@@ -2,24 +2,29 @@
 //!
 //! Uncommitted changes are omitted: they are in the following entries, and may be truncated. Staged records are omitted
 //! too, since the store recovers them itself.
+//!
+//! It is a sequence of protobuf fields. Those of [`StateBytes`] and the packed holes are its *head*. The others have
+//! the tags and the idle colors, and may come from the [`Journal`], or from a donor that sends only changes.
 
 #[cfg(any(flexlog_fuzz, clippy))]
 pub mod fuzz;
 mod journal;
+mod pass;
 mod stream;
 
 use bytes::Bytes;
-use flexlog_protocol::holes::{Compacted, PackedHoles, run_of};
+use flexlog_protocol::holes::PackedHoles;
 use flexlog_protocol::media::LogEnd;
-use flexlog_protocol::transfer::Command;
+use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::wire::MAX_SEQ;
 use flexlog_protocol::{
     Color, Condition, Epoch, Extended, Guard, Lsn, Marks, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber,
 };
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use uuid::Uuid;
 
-use crate::color::{ColorState, Colors, Narrow, Settled, Span, Wide};
+use crate::color::codec::{ColorBytes, decode_color, encode_color};
 use crate::decisions::{Decisions, Undecided};
 use crate::log::ShardLog;
 use crate::message::RestoreError;
@@ -29,7 +34,7 @@ use crate::session_table::SessionTable;
 use crate::state::State;
 use crate::tags::{Outcome, Tags};
 pub(crate) use journal::Journal;
-pub(crate) use stream::{Decoder, Encoder};
+pub(crate) use stream::{Decoded, Decoder, Encoder, Tables};
 
 /// The version of this format.
 const VERSION: u32 = 4;
@@ -38,6 +43,33 @@ const JOURNALED_VERSION: u32 = 5;
 /// Those two versions with packed holes.
 const PACKED_VERSION: u32 = 6;
 const PACKED_JOURNALED_VERSION: u32 = 7;
+/// The version whose head lists only the active colors.
+const IDLE_VERSION: u32 = 8;
+
+/// A color's id in big-endian order, and its encoding as an idle color.
+const IDLE_COLOR: u32 = 24;
+/// Such an id alone.
+const FORGOTTEN_COLOR: u32 = 25;
+/// A block of the table of idle colors, and one of the last numbers of tags. The blocks of a table ascend.
+const IDLE_COLORS: u32 = 26;
+const LASTS: u32 = 27;
+/// An empty first field: the others change the learner's own colors and tags.
+const ONLY_CHANGES: u32 = 28;
+
+fn put_field(into: &mut Vec<u8>, field: u32, parts: &[&[u8]]) {
+    encode_key(field, WireType::LengthDelimited, into);
+    encode_varint(parts.iter().map(|part| part.len() as u64).sum(), into);
+    parts.iter().for_each(|part| into.extend_from_slice(part));
+}
+
+/// What a head lists, and so which version it has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Listed {
+    /// The tags follow.
+    AllColors,
+    AllColorsAfterJournal,
+    Active,
+}
 
 /// The fields 7, 8 and 20 to 23 are those of [`crate::tags::codec`], and 60 has [`PackedHoles`].
 #[derive(Clone, PartialEq, Message)]
@@ -62,7 +94,8 @@ struct StateBytes {
     /// See [`Decisions::forgotten_upto`]. Older releases ignore it.
     #[prost(bytes = "vec", optional, tag = "15")]
     forgotten_upto: Option<Vec<u8>>,
-    /// For each color that has had a change of phase, the command that would repeat it.
+    /// For each color that is not open, the command that would repeat its phase. Below [`IDLE_VERSION`], also for those
+    /// that were opened.
     #[prost(bytes = "vec", repeated, tag = "11")]
     phases: Vec<Vec<u8>>,
     /// Only in the state that a donor sends: flattened pairs of an epoch and its leader.
@@ -167,56 +200,21 @@ struct AnswerBytes {
     stamp: u64,
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct ColorBytes {
-    #[prost(uint64, tag = "1")]
-    color: u64,
-    #[prost(fixed64, tag = "2")]
-    stable: u64,
-    #[prost(fixed64, optional, tag = "3")]
-    trim: Option<u64>,
-    /// For each epoch: its number, its exclusive end, and 1 if it is closed.
-    #[prost(uint32, repeated, tag = "4")]
-    spans: Vec<u32>,
-    #[prost(fixed64, repeated, tag = "5")]
-    holes: Vec<u64>,
-    #[prost(uint32, repeated, tag = "6")]
-    hole_counts: Vec<u32>,
-    /// For a wide color, which has no spans: the known epoch ends. `nexts` has the epoch after each.
-    #[prost(fixed64, repeated, tag = "7")]
-    ends: Vec<u64>,
-    #[prost(uint32, repeated, tag = "8")]
-    nexts: Vec<u32>,
-    /// The exclusive end of its last epoch with a number or an end, and whether it is closed.
-    #[prost(fixed64, optional, tag = "9")]
-    end: Option<u64>,
-    #[prost(bool, tag = "10")]
-    closed: bool,
-    /// The first number of each of the shard's ranges at or above stable. `own_counts` has their lengths.
-    #[prost(fixed64, repeated, tag = "11")]
-    own: Vec<u64>,
-    #[prost(uint32, repeated, tag = "12")]
-    own_counts: Vec<u32>,
-    /// The start and the end of each of [`Settled::trimmed_holes`]. Older releases ignore them.
-    #[prost(fixed64, repeated, tag = "13")]
-    trimmed_holes: Vec<u64>,
-}
-
-/// Encodes all of a state but its tags.
-fn without_tags(state: &State, is_journaled: bool, leaders: Vec<u64>) -> Vec<u8> {
+fn encode_head(state: &State, listed: Listed, leaders: Vec<u64>) -> Vec<u8> {
     let packed = state.colors.packed(..);
-    let version = match (packed.0.is_empty(), is_journaled) {
-        (true, false) => VERSION,
-        (true, true) => JOURNALED_VERSION,
-        (false, false) => PACKED_VERSION,
-        (false, true) => PACKED_JOURNALED_VERSION,
+    let version = match (listed, packed.0.is_empty()) {
+        (Listed::AllColors, true) => VERSION,
+        (Listed::AllColors, false) => PACKED_VERSION,
+        (Listed::AllColorsAfterJournal, true) => JOURNALED_VERSION,
+        (Listed::AllColorsAfterJournal, false) => PACKED_JOURNALED_VERSION,
+        (Listed::Active, _) => IDLE_VERSION,
     };
-    let mut bytes = encode_head(state, version, leaders).encode_to_vec();
+    let mut bytes = to_parts(state, version, leaders).encode_to_vec();
     packed.put(&mut bytes);
     bytes
 }
 
-fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
+fn to_parts(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
     let State { log, sessions, colors, tags: _, undecided, decisions, phases, copied: _ } = state;
     let commit = log.commit();
     let view = log
@@ -225,7 +223,13 @@ fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
     let mut sessions: Vec<SessionBytes> =
         sessions.committed(commit).into_iter().map(|(id, session)| encode_session(id, session, commit)).collect();
     sessions.sort_unstable_by_key(|session| session.lsn);
-    let colors: Vec<ColorBytes> = colors.iter().map(|(color, state)| encode_color(color, state)).collect();
+    let (colors, phases): (Vec<_>, Vec<_>) = if version == IDLE_VERSION {
+        (colors.states().active().collect(), phases.list())
+    } else {
+        let colors = Vec::from_iter(colors.iter());
+        let phases = state.phases_of(&colors);
+        (colors, phases)
+    };
     let runs = log.committed_runs().into_iter().flat_map(|(epoch, last)| [u64::from(epoch.0), last.0]).collect();
     let pending = |(color, first, count, decision): (Color, SeqNum, u32, Token)| PendingRangeBytes {
         color: color.0,
@@ -239,12 +243,12 @@ fn encode_head(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
         last_epoch: log.commit_epoch().0,
         view,
         sessions,
-        colors,
+        colors: colors.iter().map(|(color, state)| encode_color(*color, state)).collect(),
         runs,
         waiting: undecided.list().map(pending).collect(),
         decisions: decisions.list().map(decided).collect(),
         forgotten_upto: decisions.forgotten_upto.map(|decision| decision.to_bytes().to_vec()),
-        phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
+        phases: phases.into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
         leaders,
         is_trimmed_ahead: false,
         copied: state.copied_after(commit).flat_map(|(color, (lsn, end))| [color.0, lsn.0, end.to_raw()]).collect(),
@@ -315,55 +319,9 @@ fn decode_tag(bytes: Bytes) -> Result<Tag, RestoreError> {
     Tag::new(Bytes::copy_from_slice(&bytes)).map_err(|error| RestoreError(error.to_string()))
 }
 
-fn encode_color(color: Color, state: &ColorState) -> ColorBytes {
-    let (holes, hole_counts) = state.settled().listed_holes().map(|hole| (hole.first.to_raw(), hole.count)).unzip();
-    let stable = state.stable().to_raw();
-    let trim = state.trim_point().map(SeqNum::to_raw);
-    let bounds = state.settled().trimmed_holes.iter().flat_map(|hole| [hole.start, hole.end]);
-    let trimmed_holes = bounds.map(SeqNum::to_raw).collect();
-    let bytes = ColorBytes { color: color.0, stable, trim, holes, hole_counts, trimmed_holes, ..ColorBytes::default() };
-    match state {
-        ColorState::Narrow(state) => {
-            let spans = state.spans.iter().flat_map(|s| [s.epoch.0, s.end, u32::from(s.closed)]).collect();
-            ColorBytes { spans, ..bytes }
-        }
-        ColorState::Wide(state) => {
-            let (ends, nexts) = state.ends.iter().map(|(end, next)| (end.to_raw(), next.0)).unzip();
-            let (own, own_counts) = state.own().map(|range| (range.first.to_raw(), range.count)).unzip();
-            let (end, closed) = state.last.map_or((None, false), |(end, closed)| (Some(end.to_raw()), closed));
-            ColorBytes { ends, nexts, end, closed, own, own_counts, ..bytes }
-        }
-    }
-}
-
-fn decode_color(bytes: ColorBytes, packed: Option<Compacted>) -> Result<ColorState, RestoreError> {
-    let (spans, rest) = bytes.spans.as_chunks::<3>();
-    let paired = bytes.holes.len() == bytes.hole_counts.len()
-        && bytes.ends.len() == bytes.nexts.len()
-        && bytes.own.len() == bytes.own_counts.len();
-    if !rest.is_empty() || !paired {
-        return Err(RestoreError(format!("its checkpoint of color {} is incomplete", bytes.color)));
-    }
-    let Compacted { mut holes, extents: removed_extents } = packed.unwrap_or_default();
-    for (first, count) in bytes.holes.into_iter().zip(bytes.hole_counts) {
-        holes.insert(run_of(SeqNum::from_raw(first), count));
-    }
-    let trim = bytes.trim.map(SeqNum::from_raw);
-    let bounds = bytes.trimmed_holes.as_chunks::<2>().0.iter();
-    let trimmed_holes = bounds.map(|&[start, end]| SeqNum::from_raw(start)..SeqNum::from_raw(end)).collect();
-    let settled = Settled { stable: SeqNum::from_raw(bytes.stable), trim, holes, removed_extents, trimmed_holes };
-    if Color(bytes.color).is_wide() {
-        let ends = bytes.ends.into_iter().map(SeqNum::from_raw).zip(bytes.nexts.into_iter().map(Epoch)).collect();
-        let own = bytes.own.into_iter().map(SeqNum::from_raw).zip(bytes.own_counts).collect();
-        let last = bytes.end.map(|end| (SeqNum::from_raw(end), bytes.closed));
-        return Ok(ColorState::Wide(Wide { settled, ends, last, own, assigned: SeqNum::MIN }));
-    }
-    let spans = spans.iter().map(|[epoch, end, closed]| Span { epoch: Epoch(*epoch), end: *end, closed: *closed == 1 });
-    Ok(ColorState::Narrow(Narrow { spans: spans.collect(), settled }))
-}
-
 /// The state of the checkpoint that was written at `upto`.
-fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles) -> Result<State, RestoreError> {
+fn from_parts(upto: Lsn, state: StateBytes, tables: Tables, mut packed: PackedHoles) -> Result<State, RestoreError> {
+    let (mut colors, tags) = (tables.colors, Tags::from(tables.tags));
     let mut sessions = SessionTable::default();
     for bytes in state.sessions {
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
@@ -390,7 +348,6 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
         }
         sessions.insert(SessionId { epoch: Epoch(bytes.epoch), lsn: Lsn(bytes.lsn) }, session);
     }
-    let mut colors = Colors::default();
     for bytes in state.colors {
         let color = Color(bytes.color);
         let decoded = decode_color(bytes, packed.0.remove(&color))?;
@@ -424,7 +381,11 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
     }
     let change = |bytes: &Vec<u8>| Command::from_bytes(bytes).ok()?.phase_change();
     let phases: Option<Vec<_>> = state.phases.iter().map(change).collect();
-    let phases = Phases::restore(phases.ok_or(RestoreError("the phase of a color is damaged".into()))?);
+    let mut phases = phases.ok_or(RestoreError("the phase of a color is damaged".into()))?;
+    for PhaseChange { color, attempt, .. } in phases.extract_if(.., |change| change.phase == Phase::Open) {
+        colors.entry(color).set_attempt(attempt);
+    }
+    let phases = Phases::restore(phases);
     log.leaders = state.leaders.as_chunks::<2>().0.iter().map(|[epoch, id]| (Epoch(*epoch as u32), *id)).collect();
     let copied = state.copied.as_chunks::<3>().0.iter();
     let copied = copied.map(|&[color, lsn, end]| (Color(color), (Lsn(lsn), SeqNum::from_raw(end)))).collect();
@@ -435,14 +396,14 @@ fn from_parts(upto: Lsn, state: StateBytes, tags: Tags, mut packed: PackedHoles)
 #[cfg(test)]
 pub(crate) fn round_trip(state: &State) -> State {
     let mut decoder = Decoder::default();
-    decoder.add(&without_tags(state, false, Vec::new()).into()).unwrap();
-    decoder.finish(state.log.commit()).unwrap().0
+    decoder.add(&encode_head(state, Listed::AllColors, Vec::new()).into()).unwrap();
+    decoder.finish(state.log.commit()).unwrap().state
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flexlog_protocol::Position;
+    use flexlog_protocol::holes::run_of;
 
     fn is_accepted(state: StateBytes) -> bool {
         Journal::recover(Lsn(9), &StateBytes { version: VERSION, ..state }.encode_to_vec().into()).is_ok()
@@ -470,35 +431,6 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_color_round_trips() {
-        let n = |epoch, counter| SeqNum::new(Epoch(epoch), counter);
-        let color = Color::new(Position(3), true, 7).unwrap();
-        let mut state = ColorState::new(color);
-        state.assign(n(1, 2), 3).unwrap();
-        state.hole(n(1, 8), 2).unwrap();
-        state.end_epoch(n(1, 12), Epoch(3)).unwrap();
-        state.assign(n(3, 4), 2).unwrap();
-        let ColorState::Wide(wide) = &mut state else { panic!("expected a wide color") };
-        wide.settle(n(1, 4));
-        wide.trim(n(1, 2));
-        let Ok(ColorState::Wide(found)) = decode_color(encode_color(color, &state), None) else {
-            panic!("expected a wide color")
-        };
-        assert_eq!(
-            (found.settled.stable, found.settled.trim, found.last),
-            (n(1, 4), Some(n(1, 2)), Some((n(3, 6), false)))
-        );
-        assert_eq!(
-            found.own().map(|r| (r.first, r.count)).collect::<Vec<_>>(),
-            [(n(1, 4), 1), (n(1, 8), 2), (n(3, 4), 2)]
-        );
-        assert_eq!(found.settled.holes.hull(), n(1, 8)..n(1, 10));
-        assert_eq!(found.ends.iter().collect::<Vec<_>>(), [(&n(1, 12), &Epoch(3))]);
-        let incomplete = ColorBytes { nexts: vec![], ..encode_color(color, &state) };
-        assert!(decode_color(incomplete, None).is_err());
-    }
-
-    #[test]
     fn a_compacted_color_takes_about_a_byte_for_each_gap() {
         let (color, n) = (Color(1), |counter| SeqNum::new(Epoch(1), counter));
         for count in [1000, 10_000] {
@@ -508,13 +440,13 @@ mod tests {
                 state.colors.update(color, |known| known.remove(&run_of(n(2 * at), 1)));
             }
             assert!(state.commit_trim(color, n(2)));
-            let bytes = without_tags(&state, false, Vec::new());
+            let bytes = encode_head(&state, Listed::AllColors, Vec::new());
             assert!(bytes.len() < count as usize * 5 / 4 && bytes.starts_with(&[8, 6]));
             let mut decoder = Decoder::default();
             for piece in bytes.chunks(100) {
                 decoder.add(&Bytes::copy_from_slice(piece)).unwrap();
             }
-            assert_eq!(decoder.finish(Lsn(0)).unwrap().0.colors.get(color), state.colors.get(color));
+            assert_eq!(decoder.finish(Lsn(0)).unwrap().state.colors.get(color), state.colors.get(color));
         }
     }
 }

@@ -4,17 +4,18 @@
 //! ([`wide`]), the log has only a part, and the leader supplies the stable mark. The state changes only through
 //! committed entries, in log order, and through stable marks, which apply after the entries that they cover.
 
+mod all;
+pub(crate) mod codec;
 mod narrow;
 mod wide;
 
-use std::ops::{Range, RangeBounds};
-use std::sync::Arc;
+use std::ops::Range;
 
-use flexlog_protocol::holes::{Compacted, Deletions, MAX_PACKED_BYTES, NumberSet, PackedHoles, Presence, counted};
+use flexlog_protocol::holes::{Deletions, NumberSet, Presence, counted};
 use flexlog_protocol::peer::{self, ColorEnd};
-use flexlog_protocol::{Color, Epoch, SeqNum, limits};
-use imbl::OrdMap;
+use flexlog_protocol::{Color, Epoch, SeqNum};
 
+pub(crate) use all::{ColorStates, Colors};
 pub(crate) use narrow::{Narrow, Span};
 pub(crate) use wide::Wide;
 
@@ -61,10 +62,12 @@ pub(crate) struct Settled {
     pub(crate) trim: Option<SeqNum>,
     /// This log's holes. Trimmed ones may be missing.
     pub(crate) holes: NumberSet,
-    /// See [`Compacted::extents`].
+    /// See [`Compacted::extents`](flexlog_protocol::holes::Compacted::extents).
     pub(crate) removed_extents: NumberSet,
     /// The last ranges that had no record when they were trimmed, ascending. They may span epochs.
     pub(crate) trimmed_holes: Vec<Range<SeqNum>>,
+    /// The attempt with which the color was last opened, if it has had another phase.
+    pub(crate) attempt: Option<u64>,
 }
 
 impl Settled {
@@ -124,6 +127,23 @@ impl ColorState {
     pub(crate) fn settled(&self) -> &Settled {
         let (Self::Narrow(Narrow { settled, .. }) | Self::Wide(Wide { settled, .. })) = self;
         settled
+    }
+
+    pub(crate) fn set_attempt(&mut self, attempt: u64) {
+        let (Self::Narrow(Narrow { settled, .. }) | Self::Wide(Wide { settled, .. })) = self;
+        settled.attempt = Some(attempt);
+    }
+
+    /// What a leader needs of it, if anything.
+    pub(crate) fn for_leader(&self, color: Color) -> Option<ColorEnd> {
+        let (end, closed) = self.end().unwrap_or((SeqNum::MIN, false));
+        let stable = self.stable();
+        // A wide color without numbers was being watched, and the new leader must keep watching it.
+        if let Self::Wide(state) = self {
+            return Some(ColorEnd { color, end, closed, stable, own: state.own().collect() });
+        }
+        let stable = if stable.epoch() > end.epoch() { stable } else { SeqNum::MIN };
+        (end.max(stable) > SeqNum::MIN).then(|| ColorEnd { stable, ..ColorEnd::narrow(color, end, closed) })
     }
 
     pub(crate) fn stable(&self) -> SeqNum {
@@ -277,120 +297,6 @@ impl ColorState {
     }
 }
 
-/// The states of some colors. A clone takes constant time, and shares their memory.
-pub(crate) type ColorStates = OrdMap<Color, Arc<ColorState>>;
-
-/// All colors that a member knows.
-#[derive(Debug, Default)]
-pub(crate) struct Colors {
-    all: ColorStates,
-    /// The number of listed holes in all colors, and the bytes of the packed ones.
-    holes: usize,
-    packed_bytes: usize,
-}
-
-impl Colors {
-    pub(crate) fn get(&self, color: Color) -> Option<&ColorState> {
-        self.all.get(&color).map(Arc::as_ref)
-    }
-
-    pub(crate) fn states(&self) -> &ColorStates {
-        &self.all
-    }
-
-    /// A change that may add or remove holes needs [`Colors::update`] instead.
-    pub(crate) fn entry(&mut self, color: Color) -> &mut ColorState {
-        Arc::make_mut(self.all.entry(color).or_insert_with(|| ColorState::new(color).into()))
-    }
-
-    pub(crate) fn forget(&mut self, color: Color) {
-        self.update(color, |state| *state = ColorState::new(color));
-        self.all.remove(&color);
-    }
-
-    /// In ascending order.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Color, &ColorState)> {
-        self.all.iter().map(|(color, state)| (*color, &**state))
-    }
-
-    pub(crate) fn stable(&self, color: Color) -> SeqNum {
-        self.get(color).map_or(SeqNum::MIN, ColorState::stable)
-    }
-
-    pub(crate) fn trim_point(&self, color: Color) -> Option<SeqNum> {
-        self.get(color)?.trim_point()
-    }
-
-    pub(crate) fn holes(&self, color: Color) -> &NumberSet {
-        static NONE: NumberSet = NumberSet::new();
-        self.get(color).map_or(&NONE, |state| &state.settled().holes)
-    }
-
-    /// The holes of the compacted colors among the wanted ones.
-    pub(crate) fn packed(&self, colors: impl RangeBounds<Color>) -> PackedHoles {
-        let mut packed = PackedHoles::default();
-        if self.packed_bytes > 0 {
-            for (color, state) in self.all.range(colors).filter(|(_, state)| state.settled().is_compacted()) {
-                let Settled { holes, removed_extents, .. } = state.settled().clone();
-                packed.0.insert(*color, Compacted { holes, extents: removed_extents });
-            }
-        }
-        packed
-    }
-
-    pub(crate) fn trim_points(&self) -> impl Iterator<Item = (Color, SeqNum)> {
-        self.iter().filter_map(|(color, state)| Some((color, state.trim_point()?)))
-    }
-
-    /// Changes a color, and counts the holes that it gains or loses.
-    pub(crate) fn update<T>(&mut self, color: Color, change: impl FnOnce(&mut ColorState) -> T) -> T {
-        let state = self.entry(color);
-        let (listed_before, packed_before) = state.settled().usage();
-        let result = change(state);
-        let (listed, packed) = state.settled().usage();
-        self.holes = self.holes + listed - listed_before;
-        self.packed_bytes = self.packed_bytes + packed - packed_before;
-        result
-    }
-
-    /// Whether there is space for another void append, whose hole stays until it is trimmed.
-    pub(crate) fn has_space_for_holes(&self) -> bool {
-        self.holes < limits::MAX_HOLES && self.packed_bytes < MAX_PACKED_BYTES + MAX_PACKED_BYTES / 4
-    }
-
-    /// The percentage of their limit that the packed holes take, once it deserves a warning.
-    pub(crate) fn packed_percent_if_high(&self) -> Option<usize> {
-        Some(self.packed_bytes / (MAX_PACKED_BYTES / 100)).filter(|percent| *percent >= 75)
-    }
-
-    /// Whether there is space for these holes. At the limit, they must join as many others as they add.
-    pub(crate) fn has_space_to_remove(&self, color: Color, ranges: &[Range<SeqNum>]) -> bool {
-        self.has_space_within(MAX_PACKED_BYTES, color, ranges)
-    }
-
-    pub(crate) fn has_space_within(&self, limit: usize, color: Color, ranges: &[Range<SeqNum>]) -> bool {
-        let holes = self.holes(color);
-        let touched = ranges.iter().flat_map(|run| holes.overlapping(predecessor(run.start)..run.end.above()));
-        self.packed_bytes < limit || touched.take(ranges.len()).count() == ranges.len()
-    }
-
-    /// The ends of all colors for a seal report, sorted by color.
-    pub(crate) fn ends(&self) -> Vec<ColorEnd> {
-        debug_assert_eq!(self.holes, self.all.values().map(|color| color.settled().usage().0).sum::<usize>());
-        let end_of = |(color, state): (Color, &ColorState)| {
-            let (end, closed) = state.end().unwrap_or((SeqNum::MIN, false));
-            let stable = state.stable();
-            // A wide color without numbers was being watched, and the new leader must keep watching it.
-            if let ColorState::Wide(state) = state {
-                return Some(ColorEnd { color, end, closed, stable, own: state.own().collect() });
-            }
-            let stable = if stable.epoch() > end.epoch() { stable } else { SeqNum::MIN };
-            (end.max(stable) > SeqNum::MIN).then(|| ColorEnd { stable, ..ColorEnd::narrow(color, end, closed) })
-        };
-        self.iter().filter_map(end_of).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -435,37 +341,5 @@ mod tests {
                 assert_eq!((kept.len(), kept.last()), (limit, Some(&(n(3 * count - 2)..next.above()))));
             }
         }
-    }
-
-    #[test]
-    fn at_the_limit_only_removals_that_add_no_run_fit() {
-        let color = Color(1);
-        let mut colors = Colors { packed_bytes: MAX_PACKED_BYTES, ..Colors::default() };
-        colors.entry(color).assign(n(0), 9).unwrap();
-        colors.update(color, |state| state.remove(&(n(1)..n(2))));
-        assert!(colors.has_space_for_holes() && colors.has_space_to_remove(color, &[n(0)..n(1), n(2)..n(3)]));
-        assert!(!colors.has_space_to_remove(color, &[n(0)..n(1), n(3)..n(4)]));
-    }
-
-    #[test]
-    fn the_limit_on_holes_needs_no_recount() {
-        let color = Color(1);
-        let mut colors = Colors { holes: limits::MAX_HOLES - 2, ..Colors::default() };
-        colors.update(color, |state| state.hole(n(0), 1)).unwrap();
-        colors.update(color, |state| state.hole(n(1), 1)).unwrap();
-        assert!(colors.has_space_for_holes(), "adjacent holes count as one");
-        colors.entry(color).assign(n(2), 1).unwrap();
-        colors.update(color, |state| state.hole(n(3), 1)).unwrap();
-        assert!(!colors.has_space_for_holes());
-        colors.update(color, |state| state.trim(n(2)));
-        assert!(colors.has_space_for_holes());
-        colors.forget(color);
-        assert_eq!(colors.holes, limits::MAX_HOLES - 2);
-    }
-
-    #[test]
-    fn a_warning_precedes_the_limit_of_packed_holes() {
-        let colors = |quarters: usize| Colors { packed_bytes: MAX_PACKED_BYTES / 4 * quarters, ..Colors::default() };
-        assert_eq!([2, 3, 4].map(|it| colors(it).packed_percent_if_high()), [None, Some(75), Some(100)]);
     }
 }

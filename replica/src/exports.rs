@@ -7,16 +7,19 @@ mod image;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::{Ask, Command, Phase, SNAPSHOT_IDLE_MICROS, Scope};
 use flexlog_protocol::{Color, SeqNum, Time, limit};
 
-use crate::color::ColorStates;
+use crate::color::{ColorState, ColorStates};
 use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Damage, FetchId, Records};
+use crate::phases::Phases;
 use crate::state::State;
+use crate::tags::Committed;
 use image::ImageReader;
 
 /// The maximum number of snapshots, of waiting commands, and of snapshot reads in progress on a member.
@@ -44,10 +47,10 @@ pub(crate) struct SnapshotRead {
 struct Snapshot {
     scope: Scope,
     image: ImageReader,
-    /// The colors as of the image. A record that was removed since then still belongs to the snapshot.
+    /// The state as of the image. A record that was removed since then still belongs to the snapshot.
     colors: ColorStates,
-    /// The highest trim point of each color's tags.
-    tag_trims: BTreeMap<Color, SeqNum>,
+    phases: Phases,
+    tags: Committed,
     expires: Time,
 }
 
@@ -141,8 +144,8 @@ impl Exports {
             Ok(mut records) => {
                 let upto = records.last().map_or(end, |(last, _)| last.above());
                 let found = records.iter().map(|(number, _)| *number);
-                let tag_trim = snapshot.tag_trims.get(&color).copied();
-                let missing = snapshot.colors.get(&color).and_then(|it| it.first_missing(start..upto, found, tag_trim));
+                let tag_trim = snapshot.tags.trims(color).map(|trims| trims.highest);
+                let missing = snapshot.color(color).and_then(|it| it.first_missing(start..upto, found, tag_trim));
                 if let Some(number) = missing {
                     records.retain(|(found, _)| *found < number);
                     if records.is_empty() {
@@ -198,12 +201,13 @@ impl Exports {
     /// Whether the snapshot has no other records in `numbers` than these, which are the current ones.
     fn is_complete(&self, read: &SnapshotRead, numbers: Range<SeqNum>, records: &Records, state: &State) -> bool {
         let color = read.color;
-        let Some(frozen) = self.snapshots.get(&read.key()).and_then(|it| it.colors.get(&color)) else { return false };
+        let Some(frozen) = self.snapshots.get(&read.key()).and_then(|it| it.color(color)) else { return false };
         if !color.is_wide() {
             return frozen.first_missing(numbers, records.iter().map(|(number, _)| *number), None).is_none();
         }
         let holes = frozen.settled().holes.count_in(numbers.clone());
-        state.colors.trim_point(color) < Some(numbers.start) && state.colors.holes(color).count_in(numbers) == holes
+        state.colors.trim_point(color) < Some(numbers.start)
+            && state.colors.with_holes(color, |now| now.count_in(numbers)) == holes
     }
 
     /// Fails a read that the archive did not serve.
@@ -306,24 +310,12 @@ impl SnapshotRead {
 impl Snapshot {
     /// Copies no color's state: with many colors, that would stall the member until it is dropped from its view.
     fn new(state: &State, scope: Scope, expires: Time) -> Self {
-        let mut colors = state.colors.states().clone();
-        if let Scope::Color(color) = scope {
-            colors = colors.range(color..=color).map(|(color, known)| (*color, known.clone())).collect();
-        }
-        let tags = &state.tags.committed().colors;
-        let tags: BTreeMap<_, _> = match scope {
-            Scope::All => tags.clone(),
-            Scope::Color(color) => tags.get(&color).map(|it| (color, it.clone())).into_iter().collect(),
-            Scope::Ends => BTreeMap::new(),
-        };
-        let tag_trims = tags.iter().filter_map(|(color, tags)| Some((*color, tags.highest_trim?))).collect();
-        let image = ImageReader::of(state, scope, colors.clone(), tags);
-        if scope == Scope::All {
-            for change in state.phases.list().into_iter().filter(|change| change.phase == Phase::Dropped) {
-                colors.remove(&change.color);
-            }
-        }
-        Self { scope, image, colors, tag_trims, expires }
+        let (colors, tags) = (state.colors.states().clone(), state.tags.committed().clone());
+        Self { scope, image: ImageReader::of(state, scope), colors, phases: state.phases.freeze(), tags, expires }
+    }
+
+    fn color(&self, color: Color) -> Option<Arc<ColorState>> {
+        self.colors.get(color).filter(|_| self.scope != Scope::All || self.phases.committed(color) != Phase::Dropped)
     }
 
     fn covers(&self, color: Color) -> bool {
@@ -332,7 +324,7 @@ impl Snapshot {
 
     /// The exclusive end of the prefix of `numbers` that has no records. `None` if the first number may have one.
     fn gap_end(&self, color: Color, numbers: &Range<SeqNum>) -> Option<SeqNum> {
-        match self.colors.get(&color)?.removable(numbers) {
+        match self.color(color)?.removable(numbers) {
             Some(records) => (records.start > numbers.start).then_some(records.start),
             None => Some(numbers.end),
         }

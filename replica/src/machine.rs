@@ -11,6 +11,7 @@ mod decision_slots;
 mod divergence;
 mod following;
 mod learning;
+mod reports;
 mod role;
 mod tag_journal;
 mod tag_slots;
@@ -65,8 +66,10 @@ pub struct Replica {
     donor: Donor,
     repairs: Repairs,
     journal: Journal,
-    /// When more memory of dropped tags is freed.
+    /// When more memory of dropped tags is freed, or more colors become idle.
     cleanup_at: Option<Time>,
+    /// The end of the pause after a step of the journal's rewrite.
+    rewrite_at: Option<Time>,
     io: Io,
 }
 
@@ -100,11 +103,11 @@ impl Replica {
             repairs: Repairs::default(),
             journal,
             cleanup_at: None,
+            rewrite_at: None,
             io: Io::new(id, shard, fence),
         };
         let Self { state, io, .. } = &mut replica;
-        io.out.extend(state.colors.trim_points().map(|(color, upto)| Output::Trim { color, upto }));
-        io.out.extend(state.removals());
+        state.discard_all(io);
         for entry in entries {
             state.append(&Arc::new(entry), Origin::Store(&mut marks)).map_err(RestoreError)?;
         }
@@ -161,7 +164,7 @@ impl Replica {
         if self.state.undecided.has_new() {
             self.tick_decisions();
         }
-        self.maintain_tags();
+        self.maintain_tables();
         self.releases.advance(&self.state, &mut self.io);
         self.removals.advance(&self.state, &mut self.io);
         self.puller.update_timer(&self.io);
@@ -430,12 +433,13 @@ impl Replica {
                     && learner.expects(peer, copy)
                 {
                     match learner.on_snapshot_chunk(upto, &piece, whole, io) {
-                        Ok(Some(state)) => self.on_snapshot(peer, same, upto, state),
+                        Ok(Some(decoded)) => self.on_snapshot(peer, same, upto, decoded),
                         Ok(None) => {}
                         Err(error) => io.stop(format!("the state of replica {peer}: {error}")),
                     }
                 }
             }
+            PeerMessage::HasState { copy, commit } => donor.snapshots.on_has_state(peer, copy, commit),
             PeerMessage::NextState { copy } => donor.snapshots.on_next_state(peer, copy, io.now),
             PeerMessage::Copied { copy, color, records, covered, condition } => match CopyPurpose::of(copy) {
                 CopyPurpose::Pull => match puller.on_copied((color, covered), records, condition, state, io) {
@@ -547,6 +551,7 @@ impl Replica {
             self.donor.snapshots.next_deadline(),
             self.donor.pin.next_deadline(),
             self.cleanup_at,
+            self.rewrite_at,
             self.releases.next_deadline(),
             self.removals.next_deadline(),
             self.puller.next_deadline(),
@@ -567,7 +572,7 @@ impl Replica {
             view: log.view().map(|view| view.number).unwrap_or_default(),
             epoch: self.io.seal.leader().map(|leader| leader.epoch).unwrap_or_default(),
             sessions: sessions.open.len() as u64,
-            colors: colors.iter().len() as u64,
+            colors: colors.states().len() as u64,
             staged: sessions.usage.tokens as u64,
             tags: tags.occupied_slots() as u64,
             stopped: self.io.stop_reason(),
@@ -608,15 +613,15 @@ impl Replica {
         SpentTags { point: point.unwrap_or(SeqNum::MIN), tags }
     }
 
-    /// The colors that the replica has state for, in no particular order.
-    pub fn colors(&self) -> impl Iterator<Item = Color> {
-        self.state.colors.iter().map(|(color, _)| color)
+    /// The colors from `from` on that the replica has state for, ascending.
+    pub fn colors_from(&self, from: Color) -> impl Iterator<Item = Color> {
+        self.state.colors.states().iter_from(from).map(|(color, _)| color)
     }
 
     /// Whether the replica has state for `color`.
     #[must_use]
     pub fn knows(&self, color: Color) -> bool {
-        self.state.colors.get(color).is_some()
+        self.state.colors.states().contains(color)
     }
 
     /// The committed phase of `color` on this shard.
@@ -770,14 +775,14 @@ impl Replica {
     /// An upper bound on the committed numbers of `color` in this shard, or `None` if there are none.
     #[must_use]
     pub fn last_number(&self, color: Color) -> Option<SeqNum> {
-        self.state.colors.get(color)?.end()?.0.below()
+        self.state.colors.end(color)?.below()
     }
 
     /// The last untrimmed number up to `upto` that is not known to be a hole.
     #[must_use]
     pub fn last_record_upto(&self, color: Color, upto: SeqNum) -> Option<SeqNum> {
-        let narrow = self.state.colors.get(color).and_then(|state| state.narrow());
-        narrow.map_or(Some(upto), |state| state.prev_record(upto))
+        let known = self.state.colors.get(color);
+        known.as_deref().and_then(|state| state.narrow()).map_or(Some(upto), |state| state.prev_record(upto))
     }
 
     /// A warning, if the gaps between the records of compacted colors are near their limit.
@@ -800,7 +805,7 @@ impl Replica {
     /// Whether a committed entry has made `number` a hole. That may be forgotten once it is trimmed.
     #[must_use]
     pub fn is_hole(&self, color: Color, number: SeqNum) -> bool {
-        self.state.colors.holes(color).contains(number)
+        self.state.colors.is_hole(color, number)
     }
 
     /// The inclusive trim point of `color`.
@@ -834,7 +839,7 @@ mod tests {
         assert_caught("the leader has a report", |it| it.io.seal = Seal::Following(LEADER));
         assert_caught("the seal's epoch never decreases", |it| it.follower = Follower::new(Some(LEADER)));
         assert_caught("a learner has a leader", |it| {
-            it.role = Role::Learner(Learner::start(ReplicaId(2), Lsn(1), &it.state.log, &mut it.io));
+            it.role = Role::Learner(Learner::start(ReplicaId(2), Lsn(1), &it.state.log, None, &mut it.io));
         });
         assert_caught("only a member has readers", |it| {
             it.reads().subscribe((ConnId(1), 1), Color(1), None, SeqNum::MIN, 1);

@@ -21,9 +21,14 @@ impl Phases {
         }
     }
 
-    /// The committed changes, sorted by color.
+    /// The committed changes of the colors that are not open, sorted by color.
     pub(crate) fn list(&self) -> Vec<PhaseChange> {
         self.committed.values().copied().collect()
+    }
+
+    /// The committed change of a color that is not open.
+    pub(crate) fn get(&self, color: Color) -> Option<PhaseChange> {
+        self.committed.get(&color).copied()
     }
 
     /// The phases as of the commit. The copy shares their memory, so it takes constant time.
@@ -57,7 +62,7 @@ impl Phases {
 
     pub(crate) fn commit(&mut self, upto: Lsn) {
         for (_, change) in self.uncommitted.extract_if(.., |(lsn, _)| *lsn <= upto) {
-            if change.is_forget() {
+            if change.is_forget() || change.phase == Phase::Open {
                 self.committed.remove(&change.color);
             } else {
                 self.committed.insert(change.color, change);

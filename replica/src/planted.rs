@@ -1,4 +1,4 @@
-//! Former bugs, which the simulator plants to measure its search.
+//! Bugs, which the simulator plants to measure its search.
 
 /// A bug that the simulator can switch on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,6 +20,10 @@ pub enum Bug {
     DonorPinsNothing,
     /// A reader of a tag is not told of that tag's trim point.
     TagTrimNotReported,
+    /// No color becomes idle, so checkpoints and reports visit all.
+    ColorsStayActive,
+    /// A donor sends changes that begin above its learner's commit.
+    ChangesBeginTooLate,
 }
 
 #[cfg(all(debug_assertions, any(test, feature = "planted-bugs")))]

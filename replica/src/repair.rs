@@ -125,7 +125,7 @@ fn width(damage: &Damage) -> u64 {
 fn range_to_request(state: &State, damage: &Damage, is_backward: bool) -> Option<Range<SeqNum>> {
     let stable = state.colors.stable(damage.color);
     let end = damage.end.min(stable);
-    let ColorState::Narrow(color) = state.colors.get(damage.color)? else {
+    let ColorState::Narrow(color) = &*state.colors.get(damage.color)? else {
         return (damage.number < end).then_some(damage.number..end);
     };
     let first = color.next_record(damage.number).filter(|first| *first < stable)?;
@@ -285,7 +285,7 @@ impl RepairHandler<'_> {
             damage.number = damage.number.max(trim.above());
         }
         while self.knows_settled(&damage) && self.repairs.has_capacity() {
-            if self.state.colors.get(color).and_then(ColorState::narrow).is_none() {
+            if color.is_wide() || !self.state.colors.states().contains(color) {
                 self.start(damage.clone(), None, reported);
                 if stable < end && end < SeqNum::MAX {
                     mark!("damage extends beyond the stable number");
@@ -428,7 +428,7 @@ impl RepairHandler<'_> {
             if (2..=limit!(MAX_RANGE)).contains(&width(&damage)) {
                 return self.split(&damage, waiting, is_deferrable);
             }
-            if self.state.colors.holes(color).skip(number) >= end {
+            if self.state.colors.with_holes(color, |holes| holes.skip(number)) >= end {
                 // The records were removed, so nothing is lost.
                 for (_, read) in waiting {
                     self.skip(read, number..end);

@@ -96,7 +96,7 @@ impl State {
 
     /// A number above all of this log's records of `color`, committed or not.
     pub(crate) fn numbered_end(&self, color: Color) -> SeqNum {
-        let committed = self.colors.get(color).and_then(ColorState::end).map(|(end, _)| end);
+        let committed = self.colors.end(color);
         let runs = self.log.uncommitted().flat_map(|entry| runs_of(entry)).filter(|run| run.color == color);
         runs.map(|run| run.end()).chain(committed).max().unwrap_or(SeqNum::MIN)
     }
@@ -110,7 +110,8 @@ impl State {
     /// The records that readers may see: they are not void, have the tag, and are trimmed neither under it nor under
     /// all of their tags.
     pub(crate) fn visible(&self, color: Color, tag: Option<&Tag>, mut records: Records) -> Records {
-        let mut holes = self.colors.holes(color).probe();
+        let known = self.colors.get_or_new(color);
+        let mut holes = known.settled().holes.probe();
         let trim = tag.and_then(|tag| self.tags.trim_point(color, tag));
         let is_visible = |(number, record): &(SeqNum, Record)| {
             let is_void = holes.contains(*number);
@@ -124,7 +125,8 @@ impl State {
     /// Like [`State::visible`], for records that are settled and above the color's trim point.
     pub(crate) fn visible_block(&self, color: Color, tag: Option<&Tag>, mut records: Block) -> Block {
         let Some((first, last)) = records.first().zip(records.last()) else { return records };
-        let mut holes = self.colors.holes(color).probe();
+        let known = self.colors.get_or_new(color);
+        let mut holes = known.settled().holes.probe();
         if holes.next_run(first).is_some_and(|hole| hole.start <= last) {
             records.retain(|number, _| !holes.contains(number));
         }
@@ -366,8 +368,11 @@ impl State {
                 }
             }
         }
-        let Some(PhaseChange { color, phase, .. }) = command.phase_change() else { return };
-        self.colors.entry(color);
+        let Some(PhaseChange { color, attempt, phase }) = command.phase_change() else { return };
+        let known = self.colors.entry(color);
+        if phase == Phase::Open {
+            known.set_attempt(attempt);
+        }
         // The leader has ignored requests for the color's stable mark.
         io.watched.remove(&color);
         if phase == Phase::Dropped {
@@ -428,21 +433,48 @@ impl State {
         });
     }
 
+    /// The last committed change of phase of a color with this state.
+    pub(crate) fn phase_of(&self, color: Color, known: &ColorState) -> Option<PhaseChange> {
+        let opened = || Some(PhaseChange { color, attempt: known.settled().attempt?, phase: Phase::Open });
+        self.phases.get(color).or_else(opened)
+    }
+
+    /// Those of all colors that are not open, and of these, sorted by color.
+    pub(crate) fn phases_of(&self, colors: &[(Color, Arc<ColorState>)]) -> Vec<PhaseChange> {
+        let mut phases = self.phases.list();
+        let listed = colors.iter().filter_map(|(color, known)| self.phase_of(*color, known));
+        phases.extend(listed.filter(|change| change.phase == Phase::Open));
+        phases.sort_unstable();
+        phases
+    }
+
     /// Replaces this state with a donor's, and sends its holes and trims to the store.
-    pub(crate) fn install(&mut self, snapshot: Self, io: &mut Io) {
+    pub(crate) fn install(&mut self, mut snapshot: Self, io: &mut Io) {
         let trims = snapshot.trims_since(self);
+        io.out.extend(snapshot.differing(self).into_iter().flat_map(|color| snapshot.voids_and_tag_trims(color)));
+        snapshot.tags.budget = std::mem::take(&mut self.tags.budget);
         let old = std::mem::replace(self, snapshot);
         self.sessions.succeed(old.sessions);
-        io.out.extend(self.voids_and_tag_trims());
         io.out.extend(trims);
+    }
+
+    /// The colors whose states or tag trims may differ in `old`, ascending. They are few if one state was derived from
+    /// the other.
+    pub(crate) fn differing(&self, old: &Self) -> Vec<Color> {
+        let mut colors = self.colors.states().differing(old.colors.states());
+        colors.extend(self.tags.committed().trimmed_since(old.tags.committed()));
+        colors.sort();
+        colors.dedup();
+        colors
     }
 
     /// Notes that the store may get the records of a donor's state. Returns whether a checkpoint must precede them.
     pub(crate) fn begin_copy(&mut self, snapshot: &Self) -> bool {
         let mut has_grown = false;
-        for (color, (lsn, end)) in snapshot.ends() {
-            if Some(end) > self.end_of(color).max(self.copied.get(&color).map(|(_, end)| *end)) {
-                self.copied.insert(color, (lsn, end));
+        for color in snapshot.differing(self) {
+            let known = self.colors.end(color).max(self.copied.get(&color).map(|(_, end)| *end));
+            if let Some(end) = snapshot.colors.end(color).filter(|end| Some(*end) > known) {
+                self.copied.insert(color, (snapshot.log.commit(), end));
                 has_grown = true;
             }
         }
@@ -454,24 +486,17 @@ impl State {
         self.copied.iter().map(|(color, end)| (*color, *end)).filter(move |(_, (lsn, _))| *lsn > commit)
     }
 
-    fn end_of(&self, color: Color) -> Option<SeqNum> {
-        Some(self.colors.get(color)?.end()?.0)
-    }
-
-    /// Each color with the commit and its end.
-    fn ends(&self) -> impl Iterator<Item = (Color, (Lsn, SeqNum))> {
-        self.colors.iter().filter_map(|(color, state)| Some((color, (self.log.commit(), state.end()?.0))))
-    }
-
     /// The trims that a donor's state has, and the local state `old` lacks. A checkpoint must follow them: no local
     /// entry has them, so the records would seem damaged once their space is reclaimed.
     pub(crate) fn trims_since(&self, old: &Self) -> Vec<Output> {
-        let moved = self.colors.trim_points().filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto));
-        let mut trims: Vec<_> = moved.collect();
+        let colors = self.differing(old);
+        let points = colors.iter().filter_map(|&color| Some((color, self.colors.trim_point(color)?)));
+        let mut trims = Vec::from_iter(points.filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto)));
         // Colors that the shard forgot while this replica was outside the view. A repeated deletion brings one back
         // for a while, but without numbers.
-        let known = old.ends().chain(old.copied_after(old.log.commit()));
-        let forgotten = known.filter(|(color, (lsn, _))| *lsn < self.log.commit() && self.end_of(*color).is_none());
+        let known = colors.iter().filter_map(|&color| Some((color, (old.log.commit(), old.colors.end(color)?))));
+        let known = known.chain(old.copied_after(old.log.commit()));
+        let forgotten = known.filter(|(color, (lsn, _))| *lsn < self.log.commit() && self.colors.end(*color).is_none());
         trims.extend(forgotten.filter_map(|(color, (_, end))| Some((color, end.below()?))));
         trims.sort_unstable();
         trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }).collect()
@@ -482,18 +507,35 @@ impl State {
         self.colors.packed(..).0.into_iter().map(|(color, packed)| Output::Remove { color, numbers: packed.holes })
     }
 
-    /// The listed holes and the tag trims for the store, which does not persist them.
-    pub(crate) fn voids_and_tag_trims(&self) -> impl Iterator<Item = Output> {
-        let voids = self.colors.iter().flat_map(|(color, state)| {
-            state.settled().listed_holes().map(move |it| Output::Void { color, first: it.first, count: it.count })
-        });
-        voids.chain(self.tags.trim_points().into_iter().map(|(color, tag, upto)| Output::TrimTag { color, tag, upto }))
+    /// A color's listed holes and tag trims for the store, which does not persist them.
+    fn voids_and_tag_trims(&self, color: Color) -> Vec<Output> {
+        let mut removals = Vec::from_iter(voids_of(color, &self.colors.get_or_new(color)));
+        removals.extend(self.tag_trims_of(color));
+        removals
     }
 
-    /// All that the store may discard above the trim points.
-    pub(crate) fn removals(&self) -> impl Iterator<Item = Output> {
-        self.voids_and_tag_trims().chain(self.packed_holes())
+    fn tag_trims_of(&self, color: Color) -> impl Iterator<Item = Output> {
+        self.tags.highest_trim_points(color).map(move |(tag, upto)| Output::TrimTag { color, tag, upto })
     }
+
+    /// What the store may discard above the trim points of these colors, and of all compacted ones.
+    pub(crate) fn removals(&self, colors: &[Color]) -> impl Iterator<Item = Output> {
+        colors.iter().flat_map(|color| self.voids_and_tag_trims(*color)).chain(self.packed_holes())
+    }
+
+    /// Tells a store that has just opened all that it may discard.
+    pub(crate) fn discard_all(&self, io: &mut Io) {
+        for (color, known) in self.colors.iter() {
+            io.out.extend(known.trim_point().map(|upto| Output::Trim { color, upto }));
+            io.out.extend(voids_of(color, &known));
+        }
+        io.out.extend(self.tags.committed().trims_from(Color(0)).flat_map(|(color, _)| self.tag_trims_of(color)));
+        io.out.extend(self.packed_holes());
+    }
+}
+
+fn voids_of(color: Color, state: &ColorState) -> impl Iterator<Item = Output> {
+    state.settled().listed_holes().map(move |it| Output::Void { color, first: it.first, count: it.count })
 }
 
 /// The session that an entry opens.

@@ -10,26 +10,26 @@
 
 pub(crate) mod codec;
 mod committed;
-mod table;
+mod numbers;
+mod trims;
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use flexlog_protocol::journal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
 use flexlog_protocol::quota::{
-    INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, KEY_PREFIX, PRODUCER_PREFIX, STATE_SEPARATOR, is_removed_by_tags,
+    INDEXED_DIGEST_PREFIX, INLINE_DIGEST_PREFIX, PRODUCER_PREFIX, STATE_SEPARATOR, is_removed_by_tags,
     producer_of_state,
 };
-use flexlog_protocol::tag_map::TagId;
+use flexlog_protocol::transaction::HOLD_PREFIX;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::{Validity, ensure};
 use codec::Changes;
-use committed::Change;
-pub(crate) use committed::{ColorTags, Committed};
-#[cfg(test)]
-pub(crate) use table::VISITED;
+pub(crate) use committed::{Change, Committed, split_key};
+pub(crate) use numbers::number_of;
 
 /// The actual value that a failed condition found: the tag's last number or the color's next; `None` if there is none.
 pub(crate) type ActualValue = Option<SeqNum>;
@@ -89,7 +89,9 @@ struct UndoRecord {
 #[derive(Debug, Default)]
 struct Uncommitted {
     /// Each tag's last number, and its number of undo records.
-    lasts: BTreeMap<Bytes, (Option<SeqNum>, usize)>,
+    lasts: FxHashMap<Bytes, (Option<SeqNum>, usize)>,
+    /// The number of holds among them.
+    holds: usize,
     /// The state tags among them that have a last number.
     states: BTreeSet<Bytes>,
     added_slots: isize,
@@ -136,18 +138,6 @@ impl Tags {
         &self.committed
     }
 
-    fn of(&self, color: Color) -> Option<&ColorTags> {
-        self.committed.colors.get(&color)
-    }
-
-    /// Takes the place of `old`, with its budget.
-    pub(crate) fn succeed(&mut self, old: Self) {
-        self.budget = old.budget;
-        for tags in old.committed.colors.into_values() {
-            self.committed.discard(tags);
-        }
-    }
-
     /// Frees a bounded amount of the memory of dropped tags.
     pub(crate) fn clean_up(&mut self) {
         self.committed.clean_up();
@@ -160,7 +150,7 @@ impl Tags {
     }
 
     pub(crate) fn committed_last(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        self.of(color)?.lasts.get(tag.as_bytes())
+        self.committed.last(color, tag.as_bytes())
     }
 
     /// The number of occupied slots, out of [`Tags::max_slots`].
@@ -180,34 +170,22 @@ impl Tags {
         color: Color,
         from: &[u8],
         upto: SeqNum,
-    ) -> impl Iterator<Item = (&'a [u8], SeqNum)> + use<'a> {
+    ) -> impl Iterator<Item = (Vec<u8>, SeqNum)> + use<'a> {
         let changed = self.uncommitted.get(&color);
-        let committed = self.of(color).map(|tags| tags.lasts.scan(from, upto)).into_iter().flatten();
-        committed.filter(move |(tag, _)| changed.is_none_or(|it| !it.lasts.contains_key(*tag)))
+        let committed = self.committed.lasts(color, from, upto);
+        committed.filter(move |(tag, _)| changed.is_none_or(|it| !it.lasts.contains_key(&tag[..])))
     }
 
     /// Some tags of `color` that have no number above `point`.
     pub(crate) fn spent(&self, color: Color, point: SeqNum) -> Vec<Tag> {
         let spent = self.slots(color, &[], point).filter(|(tag, last)| is_spent(tag, *last, point));
-        spent.take(MAX_LISTED_TAGS).filter_map(|(tag, _)| to_tag(tag)).collect()
+        spent.take(MAX_LISTED_TAGS).filter_map(|(tag, _)| Tag::new(tag).ok()).collect()
     }
 
     /// The number of slots that `color` occupies.
     pub(crate) fn occupied_slots_of(&self, color: Color) -> usize {
         let added = self.uncommitted.get(&color).map_or(0, |it| it.added_slots);
-        let lasts = self.of(color).map_or(0, |tags| tags.lasts.len());
-        lasts.saturating_add_signed(added).max(self.trimmed_count(color))
-    }
-
-    pub(crate) fn keyed_colors(&self) -> impl Iterator<Item = Color> {
-        self.committed.keyed.iter().copied()
-    }
-
-    /// One item for each slot of `color` from `from` on: its tag, if that is a key with no record above `point`.
-    pub(crate) fn spent_keys(&self, color: Color, point: SeqNum, from: TagId) -> impl Iterator<Item = Option<Tag>> {
-        self.slots(color, &[], SeqNum::MAX).skip(from as usize).map(move |(tag, last)| {
-            if is_spent(tag, last, point) && tag.starts_with(KEY_PREFIX.as_bytes()) { to_tag(tag) } else { None }
-        })
+        self.committed.totals(color).lasts.tags.saturating_add_signed(added).max(self.trimmed_count(color))
     }
 
     /// Whether `tag` would occupy another slot.
@@ -220,38 +198,40 @@ impl Tags {
     }
 
     /// The [state tag](STATE_SEPARATOR) of a producer that has a slot.
-    fn state_tag(&self, color: Color, producer: &[u8]) -> Option<&[u8]> {
+    fn state_tag(&self, color: Color, producer: &[u8]) -> Option<Tag> {
         let prefix = Bytes::from([producer, &[STATE_SEPARATOR]].concat());
         let changed = self.uncommitted.get(&color);
         if let Some(tag) = changed.and_then(|it| it.states.range(prefix.clone()..).next())
             && tag.starts_with(&prefix)
         {
-            return Some(&tag[..]);
+            return Tag::new(tag.clone()).ok();
         }
-        let (tag, _) = self.of(color)?.lasts.scan(&prefix, SeqNum::MAX).next()?;
-        (tag.starts_with(&prefix) && changed.is_none_or(|it| !it.lasts.contains_key(tag))).then_some(tag)
+        let (tag, _) = self.with_prefix(color, &prefix).next()?;
+        changed.is_none_or(|it| !it.lasts.contains_key(tag.as_bytes())).then_some(tag)
+    }
+
+    /// The committed tags with a prefix, ascending.
+    fn with_prefix(&self, color: Color, prefix: &[u8]) -> impl Iterator<Item = (Tag, SeqNum)> {
+        let tags = self.committed.lasts(color, prefix, SeqNum::MAX).take_while(|(tag, _)| tag.starts_with(prefix));
+        tags.filter_map(|(tag, last)| Some((Tag::new(tag).ok()?, last)))
     }
 
     /// The state tag and the number of a producer's last committed record, if that had such a tag.
     pub(crate) fn producer_state(&self, color: Color, producer: &Tag) -> Option<(Tag, SeqNum)> {
         let prefix = [&producer.as_bytes()[..], &[STATE_SEPARATOR]].concat();
-        let (tag, last) = self.of(color)?.lasts.scan(&prefix, SeqNum::MAX).next()?;
-        let is_current = tag.starts_with(&prefix) && self.committed_last(color, producer) == Some(last);
-        is_current.then_some((to_tag(tag)?, last))
+        let state = self.with_prefix(color, &prefix).next();
+        state.filter(|(_, last)| self.committed_last(color, producer) == Some(*last))
     }
 
-    /// Of the committed tags with this prefix, the one with the lowest last number.
-    pub(crate) fn lowest(&self, color: Color, prefix: &str) -> Option<(Tag, SeqNum)> {
-        let tags = self.of(color)?.lasts.scan(prefix.as_bytes(), SeqNum::MAX);
-        let (tag, last) =
-            tags.take_while(|(tag, _)| tag.starts_with(prefix.as_bytes())).min_by_key(|(_, last)| *last)?;
-        Some((to_tag(tag)?, last))
+    /// The committed holds of the transactions that are open in a color.
+    pub(crate) fn holds(&self, color: Color) -> impl Iterator<Item = (Tag, SeqNum)> {
+        let is_held = self.committed.held().contains(&color);
+        is_held.then(|| self.with_prefix(color, HOLD_PREFIX.as_bytes())).into_iter().flatten()
     }
 
-    /// Whether a tag with this prefix has a committed last number, or an uncommitted entry changes one.
-    pub(crate) fn has_prefix(&self, color: Color, prefix: &'static str) -> bool {
-        let changed = self.uncommitted.get(&color).and_then(|it| it.lasts.range(Bytes::from(prefix)..).next());
-        changed.is_some_and(|(tag, _)| tag.starts_with(prefix.as_bytes())) || self.lowest(color, prefix).is_some()
+    /// Whether a color has a committed hold, or an uncommitted entry changes one.
+    pub(crate) fn may_have_hold(&self, color: Color) -> bool {
+        self.uncommitted.get(&color).is_some_and(|it| it.holds > 0) || self.committed.held().contains(&color)
     }
 
     /// Whether there are free slots for the tags of an append that are new to `color`.
@@ -282,6 +262,7 @@ impl Tags {
         track_state(&mut changed.states, &undo.tag, *records > 0 && last.is_some());
         if *records == 0 {
             changed.lasts.remove(undo.tag.as_bytes());
+            changed.holds -= usize::from(is_hold(&undo.tag));
         }
         if changed.lasts.is_empty() {
             self.uncommitted.remove(&undo.color);
@@ -341,9 +322,14 @@ impl Tags {
 
     /// Commits the entry at `lsn`. Returns its void and pending appends.
     pub(crate) fn commit(&mut self, lsn: Lsn) -> BTreeMap<Start, Hidden> {
-        while let Some(undo) = self.undo_log.pop_front_if(|undo| undo.lsn <= lsn) {
+        let count = self.undo_log.partition_point(|undo| undo.lsn <= lsn);
+        let undos = Vec::from_iter(self.undo_log.drain(..count));
+        for of_color in undos.chunk_by(|one, next| one.color == next.color) {
+            let lasts = of_color.iter().map(|undo| (&undo.tag.as_bytes()[..], undo.after));
+            self.committed.put_lasts(of_color[0].color, lasts);
+        }
+        for undo in undos {
             self.retire(&undo, false);
-            self.committed.apply(undo.color, Change::Last(undo.tag.as_bytes(), undo.after));
             if let Some(changes) = &mut self.changes {
                 changes.push_last(undo.color, &undo.tag, undo.after);
             }
@@ -373,7 +359,7 @@ impl Tags {
             (None, None) if bytes.starts_with(PRODUCER_PREFIX.as_bytes()) => Some(bytes),
             (_, None) => None,
         };
-        if let Some(outdated) = producer.and_then(|producer| to_tag(self.state_tag(color, producer)?)) {
+        if let Some(outdated) = producer.and_then(|producer| self.state_tag(color, producer)) {
             self.set_slot(lsn, color, &outdated, None);
         }
         self.set_slot(lsn, color, tag, last);
@@ -381,8 +367,9 @@ impl Tags {
 
     fn set_slot(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
         let changed = self.uncommitted.entry(color).or_default();
-        let committed = || self.committed.colors.get(&color)?.lasts.get(tag.as_bytes());
-        let (current, records) = changed.lasts.entry(tag.as_bytes().clone()).or_insert_with(|| (committed(), 0));
+        let entry = changed.lasts.entry(tag.as_bytes().clone());
+        changed.holds += usize::from(matches!(entry, Entry::Vacant(_)) && is_hold(tag));
+        let (current, records) = entry.or_insert_with(|| (self.committed.last(color, tag.as_bytes()), 0));
         let before = std::mem::replace(current, last);
         track_state(&mut changed.states, tag, last.is_some());
         changed.added_slots += added_slots(before, last);
@@ -399,7 +386,7 @@ impl Tags {
 
     /// Tags of `color` that have no slot may have records up to this number.
     pub(crate) fn released_upto(&self, color: Color) -> Option<SeqNum> {
-        self.of(color)?.released
+        self.committed.totals(color).released
     }
 
     pub(crate) fn raise_released(&mut self, color: Color, upto: SeqNum) {
@@ -423,7 +410,7 @@ impl Tags {
             self.added_slots -= changed.added_slots;
             self.undo_log.retain(|undo| undo.color != color);
         }
-        if self.of(color).is_some() {
+        if self.committed.totals(color) != Default::default() || self.committed.trims(color).is_some() {
             self.apply(color, Change::ColorDropped);
         }
     }
@@ -452,35 +439,30 @@ impl Tags {
     /// Up to this number, a record that the store lacks may have been trimmed under all of its tags. Members discard
     /// such records at any time, and their tags are then unknown.
     pub(crate) fn may_lack_upto(&self, color: Color) -> Option<SeqNum> {
-        self.of(color)?.highest_trim
+        Some(self.committed.trims(color)?.highest)
     }
 
     /// The inclusive trim point of a tag.
     pub(crate) fn trim_point(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        self.of(color)?.trim_point(tag.as_bytes())
+        self.committed.trims(color)?.get(tag.as_bytes())
     }
 
     /// The number of a color's tags that have a trim point.
     pub(crate) fn trimmed_count(&self, color: Color) -> usize {
-        self.of(color).map_or(0, |tags| tags.trims.len())
+        self.committed.trims(color).map_or(0, |trims| trims.size.tags)
     }
 
     /// The trim points of a color's tags, the highest first.
     pub(crate) fn highest_trim_points(&self, color: Color) -> impl Iterator<Item = (Tag, SeqNum)> {
-        let points = self.of(color).into_iter().flat_map(ColorTags::trim_points);
-        points.filter_map(|(tag, point)| Some((to_tag(tag)?, point)))
+        let points = self.committed.trims(color).into_iter().flat_map(|trims| trims.descending());
+        points.filter_map(|(tag, point)| Some((Tag::new(tag).ok()?, point)))
     }
 
     /// Whether trims by tag have removed a record.
     pub(crate) fn is_removed(&self, color: Color, number: SeqNum, record: &Record) -> bool {
-        let is_trimmed = |tag: &[u8]| self.of(color).and_then(|tags| tags.trim_point(tag)) >= Some(number);
+        let trims = self.committed.trims(color);
+        let is_trimmed = |tag: &[u8]| trims.and_then(|trims| trims.get(tag)) >= Some(number);
         is_removed_by_tags(record.tags().iter().map(|tag| &tag.as_bytes()[..]), is_trimmed)
-    }
-
-    /// The trim points of tags, in no particular order.
-    pub(crate) fn trim_points(&self) -> Vec<(Color, Tag, SeqNum)> {
-        let of_color = |&color: &Color| self.highest_trim_points(color).map(move |(tag, point)| (color, tag, point));
-        self.committed.colors.keys().flat_map(of_color).collect()
     }
 
     /// Undoes the entries above `upto`.
@@ -513,12 +495,12 @@ fn track_state(states: &mut BTreeSet<Bytes>, tag: &Tag, has_last: bool) {
     }
 }
 
-fn added_slots(before: Option<SeqNum>, after: Option<SeqNum>) -> isize {
-    isize::from(after.is_some()) - isize::from(before.is_some())
+fn is_hold(tag: &Tag) -> bool {
+    tag.as_bytes().starts_with(HOLD_PREFIX.as_bytes())
 }
 
-fn to_tag(bytes: &[u8]) -> Option<Tag> {
-    Tag::new(bytes.to_vec()).ok()
+fn added_slots(before: Option<SeqNum>, after: Option<SeqNum>) -> isize {
+    isize::from(after.is_some()) - isize::from(before.is_some())
 }
 
 /// Whether the shard keeps the last number of this tag, which occupies a slot.
@@ -547,6 +529,7 @@ pub(crate) fn parts(assign: &Assign, hidden_appends: &BTreeMap<Start, Hidden>) -
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flexlog_protocol::quota::KEY_PREFIX;
     use flexlog_protocol::{Epoch, Position, SessionId, ShardId};
 
     const COLOR: Color = Color(7);
@@ -567,11 +550,15 @@ mod tests {
         }
 
         fn lasts(&self) -> Vec<(Color, Tag, SeqNum)> {
-            let mut list = Vec::new();
-            for (color, tags) in &self.committed.colors {
-                list.extend(tags.lasts.scan(&[], SeqNum::MAX).map(|(tag, last)| (*color, to_tag(tag).unwrap(), last)));
-            }
-            list
+            let entry = |key: &[u8], last: &[u8]| {
+                split_key(key).map(|(color, tag)| (color, Tag::new(tag.to_vec()).unwrap(), number_of(last)))
+            };
+            self.committed.lasts_from(&[]).map_while(entry).collect()
+        }
+
+        fn trim_points(&self) -> Vec<(Color, Tag, SeqNum)> {
+            let of_color = |(color, _)| self.highest_trim_points(color).map(move |(tag, point)| (color, tag, point));
+            self.committed.trims_from(Color(0)).flat_map(of_color).collect()
         }
     }
 

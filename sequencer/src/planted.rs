@@ -1,4 +1,4 @@
-//! Former bugs, which the simulator plants to measure its search.
+//! Bugs, which the simulator plants to measure its search.
 
 /// A bug that the simulator can switch on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -10,4 +10,6 @@ pub enum Bug {
     PauseRestartsTimeout,
     /// A delayed drop brings back a forgotten color.
     LateDropRevivesColor,
+    /// A color is loaded from a member whose commit is below its last entry.
+    EndLoadedTooEarly,
 }

@@ -33,8 +33,8 @@
 //! mark. When the set of missing shards changes, the position asks to be sealed again before it forwards another
 //! request.
 //!
-//! Memory is bounded by the children's requests in flight, plus a few words for each owned color with numbers and for
-//! each wide color that a child follows.
+//! Memory is bounded by the children's requests in flight, plus a few words for each owned color that was reported or
+//! got numbers in this epoch, and for each wide color that a child follows.
 
 mod children;
 mod granted;
@@ -126,7 +126,7 @@ pub struct Status {
     pub awaited: Vec<Child>,
     /// The parent's epoch, if the position has sealed to one; the root has none.
     pub parent: Option<Epoch>,
-    /// The number of owned colors that have numbers.
+    /// The number of owned colors that it has a counter for: those that were active lately.
     pub colors: usize,
     /// The count of numbers granted, over all owned colors.
     pub granted: u64,
@@ -173,6 +173,8 @@ struct Recovery {
     deferred: Vec<(Origin, Color, u32)>,
     /// Once only missing shards are awaited: the counters of the colors that do not depend on them.
     partial: Option<Owner>,
+    /// Successors that have numbers, until there is an owner.
+    continued: Vec<Color>,
 }
 
 impl Role {
@@ -458,6 +460,18 @@ impl Sequencer {
                 self.answer_local_queries(out);
             }
             ToParent::Settle(settled) => self.wide.settle(child, settled),
+            ToParent::Continue(colors) => self.on_continue(colors, out),
+        }
+    }
+
+    fn on_continue(&mut self, mut colors: Vec<Color>, out: &mut Vec<Output>) {
+        let own = colors.extract_if(.., |color| color.owner() == self.me.position);
+        match &mut self.role {
+            Role::Serving(owner) | Role::Recovering(Recovery { partial: Some(owner), .. }) => owner.continue_all(own),
+            Role::Recovering(recovery) => recovery.continued.extend(own),
+        }
+        if !colors.is_empty() && self.parent.link() == Link::Attached {
+            self.parent.send(ToParent::Continue(colors), out);
         }
     }
 
@@ -508,6 +522,9 @@ impl Sequencer {
                 continue;
             }
             recovery.latest = recovery.latest.max(end.epoch()).max(stable.epoch());
+            if color.is_summary() {
+                continue;
+            }
             let known = recovery.ends.entry(*color).or_default();
             *known = (*known).max(if stable.counter() > 0 { *end.max(stable) } else { *end });
         }
@@ -524,7 +541,7 @@ impl Sequencer {
             // The metadata was restored from an older state, and reuses epochs.
             return self.request_reclaim(out);
         }
-        let deferred = std::mem::take(&mut recovery.deferred);
+        let (deferred, continued) = (std::mem::take(&mut recovery.deferred), std::mem::take(&mut recovery.continued));
         let mut owner = recovery.partial.take().unwrap_or_else(|| {
             self.wide.begin_epoch(self.me.epoch);
             Owner::new(self.me.epoch, self.limit, [])
@@ -536,6 +553,7 @@ impl Sequencer {
         } else {
             recovery.partial = Some(owner);
         }
+        self.on_continue(continued, out);
         deferred.into_iter().for_each(|(origin, color, count)| self.grant(origin, color, count, out));
         self.answer_local_queries(out);
     }

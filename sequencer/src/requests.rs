@@ -101,6 +101,11 @@ impl<P> Requests<P> {
         self.colors.iter().any(|(color, queue)| is_selected(*color) && !queue.in_flight.is_empty())
     }
 
+    /// The colors with parts that wait or are in flight.
+    pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
+        self.colors.keys().copied()
+    }
+
     /// Whether a request was ever sent.
     pub(crate) fn has_sent(&self) -> bool {
         self.last_batch > 0

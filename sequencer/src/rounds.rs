@@ -58,6 +58,12 @@ impl<C: AsRef<[Color]>> Rounds<C> {
         self.in_flight.as_ref().map(|(colors, _)| (self.last, colors.as_slice()))
     }
 
+    /// The colors of all unanswered queries.
+    pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
+        let in_flight = self.in_flight.iter().flat_map(|(colors, _)| colors);
+        self.waiting.iter().chain(&self.postponed).flat_map(|query| query.colors.as_ref()).chain(in_flight).copied()
+    }
+
     /// Ends `round` if it is in flight, and returns its queries.
     pub(crate) fn finish(&mut self, round: u64) -> Vec<Query<C>> {
         self.in_flight.take_if(|_| round == self.last).map_or(Vec::new(), |(_, queries)| queries)

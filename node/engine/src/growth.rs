@@ -6,7 +6,7 @@
 use std::mem;
 
 use flexlog_protocol::{Append, Color, SeqNum};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// The byte counter of one color.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +25,8 @@ pub struct Growth {
     /// The exclusive end of the assigned numbers, for each color that was assigned any since the last call of
     /// [`Growth::take_moved`].
     moved: FxHashMap<Color, SeqNum>,
+    /// The colors that were trimmed, as a whole or by tag, since the last call of [`Growth::take_trimmed`].
+    pub(crate) trimmed: FxHashSet<Color>,
 }
 
 impl Growth {
@@ -87,5 +89,9 @@ impl Growth {
     /// The numbers may not be settled yet.
     pub fn take_moved(&mut self) -> FxHashMap<Color, SeqNum> {
         mem::take(&mut self.moved)
+    }
+
+    pub fn take_trimmed(&mut self) -> FxHashSet<Color> {
+        mem::take(&mut self.trimmed)
     }
 }

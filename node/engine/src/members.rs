@@ -4,6 +4,7 @@ use std::mem;
 
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::block::Block;
+use flexlog_protocol::journal::IDLE_COLORS_LEVEL;
 use flexlog_protocol::media::{
     FenceId, FileScrub, Late, LaterRead, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanned,
     Scanning, StoreError,
@@ -276,6 +277,13 @@ impl<S: LogStore> Member<S> {
         if let Some(journal) = self.store.journal() {
             journal.set_chunk_bytes(chunk_bytes);
             self.replica.enable_tag_journal(chunk_bytes);
+        }
+    }
+
+    /// Lets the replica use the formats and messages that the cluster's level allows.
+    pub fn set_level(&mut self, level: u32) {
+        if level >= IDLE_COLORS_LEVEL {
+            self.replica.omit_idle_colors();
         }
     }
 

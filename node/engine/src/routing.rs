@@ -135,6 +135,9 @@ impl<S: LogStore> Engine<S> {
                 Output::Refill { from, copy, message } => self.on_refill(index, from, copy, message),
                 Output::Void { .. } => discard(&mut self.members[index].store, output),
                 Output::Trim { .. } | Output::TrimTag { .. } | Output::Remove { .. } | Output::DropStaged(_) => {
+                    if let Output::Trim { color, .. } | Output::TrimTag { color, .. } = output {
+                        self.growth.trimmed.insert(color);
+                    }
                     discard(&mut self.members[index].store, output);
                     self.members[index].checkpoint_blocked = false;
                 }

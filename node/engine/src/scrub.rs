@@ -32,8 +32,8 @@ enum Stage {
     #[default]
     Paused,
     Files,
-    /// The colors that are left.
-    Area(Vec<Color>),
+    /// The colors from this one on.
+    Area(Color),
 }
 
 /// Progress of one store's scrub.
@@ -108,7 +108,7 @@ impl<S: LogStore> Member<S> {
     }
 
     fn begin_area_scrub(&mut self) {
-        self.scrub.stage = Stage::Area(self.replica.colors().collect());
+        self.scrub.stage = Stage::Area(Color(0));
     }
 }
 
@@ -140,14 +140,15 @@ impl<S: LogStore> Engine<S> {
                         }
                         None => member.begin_area_scrub(),
                     },
-                    Stage::Area(colors) => {
-                        let Some(color) = colors.pop() else {
+                    Stage::Area(from) => {
+                        let Some(color) = member.replica.colors_from(*from).next() else {
                             scrub.stage = Stage::Paused;
                             scrub.passes += 1;
                             scrub.ended = Some(now);
                             scrub.due = scrub.began.after(PASS_MICROS).max(now);
                             break;
                         };
+                        *from = Color(color.0 + 1);
                         scrub.ranges.push((color, SeqNum::MIN..end_in_area(&member.store, color)));
                     }
                 }

@@ -40,7 +40,7 @@ pub(crate) async fn migrate(metadata: &dyn Metadata) -> Result<(), StartError> {
     Ok(())
 }
 
-async fn read_level(metadata: &dyn Metadata) -> Result<u32, StartError> {
+pub(crate) async fn read_level(metadata: &dyn Metadata) -> Result<u32, StartError> {
     Ok(operations::position(metadata, ROOT).await?.level())
 }
 

@@ -1612,7 +1612,7 @@ pub struct LeaderToMember {
     pub leader: ::core::option::Option<Incarnation>,
     #[prost(
         oneof = "leader_to_member::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21"
     )]
     pub kind: ::core::option::Option<leader_to_member::Kind>,
 }
@@ -1647,6 +1647,9 @@ pub mod leader_to_member {
         CompareTimes(super::Nothing),
         #[prost(message, tag = "20")]
         ReleaseOutcome(super::ReleaseOutcome),
+        /// colors
+        #[prost(message, tag = "21")]
+        AskEnds(super::Numbers),
     }
 }
 /// The fast path: to a member that has sent an Offer.
@@ -1771,7 +1774,7 @@ pub struct MemberToLeader {
     pub leader: ::core::option::Option<Incarnation>,
     #[prost(
         oneof = "member_to_leader::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24, 60"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 24, 60, 61"
     )]
     pub kind: ::core::option::Option<member_to_leader::Kind>,
 }
@@ -1812,7 +1815,21 @@ pub mod member_to_leader {
         Release(super::Release),
         #[prost(message, tag = "60")]
         Remove(super::Remove),
+        #[prost(message, tag = "61")]
+        Ends(super::Ends),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Ends {
+    #[prost(uint64, tag = "1")]
+    pub commit: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub asked: ::prost::alloc::vec::Vec<u64>,
+    /// same layout as SealReport.colors
+    #[prost(uint64, repeated, tag = "3")]
+    pub colors: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "4")]
+    pub phases: ::prost::alloc::vec::Vec<PhaseChange>,
 }
 /// The fast path: whether the member has space for appends that are numbered before it has them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1894,7 +1911,7 @@ pub struct MemberToMember {
     pub to: u32,
     #[prost(
         oneof = "member_to_member::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 17"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 17, 18"
     )]
     pub kind: ::core::option::Option<member_to_member::Kind>,
 }
@@ -1924,7 +1941,16 @@ pub mod member_to_member {
         NextState(u64),
         #[prost(message, tag = "17")]
         Predecessor(super::Token),
+        #[prost(message, tag = "18")]
+        HasState(super::HasState),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HasState {
+    #[prost(uint64, tag = "1")]
+    pub copy: u64,
+    #[prost(uint64, tag = "2")]
+    pub commit: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopyFrom {
@@ -2036,7 +2062,7 @@ pub struct ToParent {
     /// the addressee; may be absent only if the kind is `here`
     #[prost(message, optional, tag = "3")]
     pub addressed: ::core::option::Option<Incarnation>,
-    #[prost(oneof = "to_parent::Kind", tags = "4, 5, 6, 7, 8")]
+    #[prost(oneof = "to_parent::Kind", tags = "4, 5, 6, 7, 8, 9")]
     pub kind: ::core::option::Option<to_parent::Kind>,
 }
 /// Nested message and enum types in `ToParent`.
@@ -2055,6 +2081,9 @@ pub mod to_parent {
         /// color, number
         #[prost(message, tag = "8")]
         Settle(super::Numbers),
+        /// colors
+        #[prost(message, tag = "9")]
+        Continued(super::Numbers),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -26,8 +26,8 @@ use crate::entry::{Body, Entry};
 use crate::fast_path::{Notice, Offer, Reporting};
 use crate::ids::{Incarnation, Lsn, SeqNum, SessionId, Token};
 use crate::peer::{
-    FromParent, LeaderEnvelope, NodeMessage, PeerMessage, PositionEnvelope, Range, SealReport, ToLeader, ToMember,
-    ToParent,
+    Ends, FromParent, LeaderEnvelope, NodeMessage, PeerMessage, PositionEnvelope, Range, SealReport, ToLeader,
+    ToMember, ToParent,
 };
 use crate::quota::Release;
 use crate::record::{Append, Record};
@@ -122,6 +122,7 @@ wire! {
     Self::CompareTimes <=> Proto::CompareTimes(proto::Nothing {});
     Self::ReleaseOutcome { ask, is_written, last }
         <=> Proto::ReleaseOutcome(proto::ReleaseOutcome { ask, is_written, last });
+    Self::AskEnds(colors) <=> Proto::AskEnds(proto::Numbers { numbers: colors });
 }
 
 wire! {
@@ -156,7 +157,10 @@ wire! {
     Self::Release(Release { ask, color, tags, checked_at })
         <=> Proto::Release(proto::Release { ask, color, tags, checked_at });
     Self::Remove { color, ranges } <=> Proto::Remove(proto::Remove { color, bounds: ranges });
+    Self::Ends(ends) <=> Proto::Ends(ends);
 }
+
+wire! { Ends { commit, asked, colors, phases } }
 
 wire! {
     Offer as proto::Offer;
@@ -221,6 +225,7 @@ wire! {
     Self::Refill { copy, message } <=> Proto::Refill(proto::Refill { copy, kind: message });
     Self::NextState { copy } <=> Proto::NextState(copy);
     Self::Predecessor { token } <=> Proto::Predecessor(token);
+    Self::HasState { copy, commit } <=> Proto::HasState(proto::HasState { copy, commit });
 }
 
 wire! {
@@ -291,6 +296,7 @@ wire! {
     Self::RequestSeal <=> Proto::Here(proto::Nothing {});
     Self::Tails { round, colors } <=> Proto::Tails(proto::AskTails { round, colors });
     Self::Settle(settled) <=> Proto::Settle(proto::Numbers { numbers: settled });
+    Self::Continue(colors) <=> Proto::Continued(proto::Numbers { numbers: colors });
 }
 
 wire! {

@@ -12,8 +12,7 @@ use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits, mark
 
 use super::COPY_LIMIT;
 use crate::Output;
-use crate::checkpoint::{Decoder, Journal};
-use crate::color::{ColorState, Colors};
+use crate::checkpoint::{Decoded, Decoder, Journal, Tables};
 use crate::io::Io;
 use crate::log::ShardLog;
 use crate::message::{CopyPurpose, FetchId, Persist, Records, RestoreError};
@@ -54,6 +53,8 @@ enum Step {
 pub(crate) struct Snapshot {
     pub(crate) journal: Journal,
     pub(crate) state: State,
+    /// The changes that turn the learner's own colors and tags into those of `state`, if the donor has sent only those.
+    pub(crate) changes: Option<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -81,12 +82,16 @@ struct Batch {
 }
 
 impl Learner {
-    /// Asks `donor` for a snapshot at or above `min_commit`.
-    pub(crate) fn start(donor: ReplicaId, min_commit: Lsn, log: &ShardLog, io: &mut Io) -> Self {
+    /// Asks `donor` for a snapshot at or above `min_commit`. It may send only the changes to `base`.
+    pub(crate) fn start(donor: ReplicaId, min_commit: Lsn, log: &ShardLog, base: Option<Tables>, io: &mut Io) -> Self {
         let copy = io.next_copy(CopyPurpose::CatchUp);
         io.send_peer(donor, PeerMessage::NextState { copy });
+        if base.is_some() {
+            io.send_peer(donor, PeerMessage::HasState { copy, commit: log.commit() });
+        }
         io.send_peer(donor, PeerMessage::CopyFrom { copy, behind: min_commit, runs: log.runs().to_vec() });
-        Self { donor, copy, step: Step::Snapshot(Box::default()), may_refill: false, retry_at: None }
+        let step = Step::Snapshot(Box::new(Decoder::with_base(base)));
+        Self { donor, copy, step, may_refill: false, retry_at: None }
     }
 
     pub(crate) fn donor(&self) -> ReplicaId {
@@ -118,11 +123,11 @@ impl Learner {
         chunk: &Bytes,
         is_last: bool,
         io: &mut Io,
-    ) -> Result<Option<State>, RestoreError> {
+    ) -> Result<Option<Decoded>, RestoreError> {
         let Step::Snapshot(decoder) = &mut self.step else { return Ok(None) };
         decoder.add(chunk)?;
         if is_last {
-            return Ok(Some(std::mem::take(decoder).finish(upto)?.0));
+            return std::mem::take(decoder).finish(upto).map(Some);
         }
         io.send_peer(self.donor, PeerMessage::NextState { copy: self.copy });
         io.send_leader(ToLeader::Learning);
@@ -142,7 +147,7 @@ impl Learner {
     pub(crate) fn save(&mut self, io: &mut Io) -> Option<Snapshot> {
         let Step::Saving(snapshot) = &mut self.step else { return None };
         io.send_leader(ToLeader::Learning);
-        if !snapshot.journal.advance_rewrite(&mut snapshot.state.tags, io) {
+        if !snapshot.journal.advance_rewrite(&mut snapshot.state, io) {
             return None;
         }
         let snapshot = std::mem::take(&mut **snapshot);
@@ -150,16 +155,16 @@ impl Learner {
         Some(snapshot)
     }
 
-    /// Starts copying the records that the snapshot covers and that may be missing locally. `own` is the local state of
-    /// the colors.
-    pub(crate) fn copy_records(&mut self, snapshot: Snapshot, own: &Colors, io: &mut Io) -> Option<Snapshot> {
-        let missing_range = |(color, donor_state): (Color, &ColorState)| {
+    /// Starts copying the records that the snapshot covers and that may be missing in the local state `own`.
+    pub(crate) fn copy_records(&mut self, snapshot: Snapshot, own: &State, io: &mut Io) -> Option<Snapshot> {
+        let missing_range = |color| {
+            let donor_state = snapshot.state.colors.get(color)?;
             let (upto, _) = donor_state.end()?;
-            let end = own.get(color).and_then(ColorState::end).map_or(SeqNum::MIN, |(end, _)| end);
+            let end = own.colors.end(color).unwrap_or(SeqNum::MIN);
             let from = donor_state.trim_point().map_or(end, |trim| end.max(trim.above()));
             (from < upto).then_some((color, from, upto))
         };
-        let remaining: Vec<CopyRange> = snapshot.state.colors.iter().filter_map(missing_range).collect();
+        let remaining: Vec<CopyRange> = snapshot.state.differing(own).into_iter().filter_map(missing_range).collect();
         io.send_leader(ToLeader::Learning);
         if !self.may_refill || remaining.is_empty() {
             return self.copy_by_number(snapshot, remaining, io);
@@ -297,7 +302,9 @@ impl Learner {
         let Some(transfer) = self.transfer().filter(|it| !it.is_trimmed) else { return Default::default() };
         transfer.is_trimmed = true;
         let state = &transfer.snapshot.state;
-        let removals = if state.removals().eq(own.removals()) { Vec::new() } else { state.removals().collect() };
+        let colors = state.differing(own);
+        let is_known = state.removals(&colors).eq(own.removals(&colors));
+        let removals = if is_known { Vec::new() } else { state.removals(&colors).collect() };
         (state.trims_since(own), removals)
     }
 

@@ -12,12 +12,15 @@ use flexlog_protocol::{Lsn, ReplicaId, Time};
 
 use super::pin::Pin;
 use crate::STEP_PAUSE_MICROS;
-use crate::checkpoint::Encoder;
+use crate::checkpoint::{Encoder, Journal};
 use crate::io::Io;
 use crate::state::State;
 
 /// How long a snapshot is kept for a silent learner, in microseconds.
 const IDLE_MICROS: u64 = 30_000_000;
+
+/// Decoding takes longer than writing, so a message has less than a chunk of the journal.
+const PIECES_PER_CHUNK: usize = 4;
 
 /// A learner's request for a snapshot at or above `min_commit`. `runs` has the last lsn of each epoch in its log.
 #[derive(Debug)]
@@ -43,7 +46,7 @@ impl Transfer {
     /// Sends a chunk. Returns whether more follow.
     fn send(&mut self, peer: ReplicaId, chunk_bytes: usize, io: &mut Io) -> bool {
         let Self { copy, same, upto, .. } = *self;
-        let (piece, whole) = self.encoder.next_chunk(chunk_bytes);
+        let (piece, whole) = self.encoder.next_chunk(chunk_bytes.div_ceil(PIECES_PER_CHUNK));
         io.send_peer(peer, PeerMessage::CopyState { copy, same, upto, piece, whole });
         self.due = io.now.after(IDLE_MICROS);
         self.is_asked = false;
@@ -58,6 +61,8 @@ pub(crate) struct Snapshots {
     requests: Vec<SnapshotRequest>,
     /// The copy for which each peer has announced that it asks for chunks.
     paced: BTreeMap<ReplicaId, u64>,
+    /// The copy for which each peer has named the commit of its own state, and that commit.
+    known: BTreeMap<ReplicaId, (u64, Lsn)>,
     transfers: BTreeMap<ReplicaId, Transfer>,
 }
 
@@ -72,6 +77,10 @@ impl Snapshots {
         self.transfers.remove(&peer);
     }
 
+    pub(crate) fn on_has_state(&mut self, peer: ReplicaId, copy: u64, commit: Lsn) {
+        self.known.insert(peer, (copy, commit));
+    }
+
     pub(crate) fn on_next_state(&mut self, peer: ReplicaId, copy: u64, now: Time) {
         if let Some(transfer) = self.transfers.get_mut(&peer).filter(|transfer| transfer.copy == copy) {
             // Without a pause, a learner in the same engine would keep it from its clients.
@@ -83,13 +92,15 @@ impl Snapshots {
     }
 
     /// Answers the requests that the commit has reached.
-    pub(crate) fn start(&mut self, state: &State, pin: &mut Pin, chunk_bytes: usize, io: &mut Io) {
-        let upto = state.log.commit();
+    pub(crate) fn start(&mut self, state: &State, pin: &mut Pin, journal: &Journal, io: &mut Io) {
+        let (upto, chunk_bytes) = (state.log.commit(), journal.chunk_bytes());
         for SnapshotRequest { peer, copy, runs, .. } in self.requests.extract_if(.., |it| it.min_commit <= upto) {
             pin.start(peer, upto, io.now);
             let same = state.log.common_prefix_end(&runs);
             io.send_peer(peer, PeerMessage::Refill { copy, message: RefillMessage::Offer });
-            let mut transfer = Transfer { copy, same, upto, encoder: Encoder::new(state), due: io.now, is_asked: true };
+            let known = self.known.remove(&peer).filter(|(of, commit)| *of == copy && *commit <= same.min(upto));
+            let encoder = Encoder::new(state, journal, known.map(|(_, commit)| commit));
+            let mut transfer = Transfer { copy, same, upto, encoder, due: io.now, is_asked: true };
             if self.paced.remove(&peer) != Some(copy) {
                 while transfer.send(peer, chunk_bytes, io) {}
             } else if transfer.send(peer, chunk_bytes, io) {

@@ -9,17 +9,21 @@ use flexlog_protocol::{Color, Epoch, Lsn, Position};
 use prost::Message as _;
 
 use super::{
-    AnswerBytes, DecisionBytes, Decoder, Encoder, Journal, PendingRangeBytes, SessionBytes, StateBytes, VERSION,
-    ViewBytes, encode_condition, without_tags,
+    AnswerBytes, DecisionBytes, Decoder, Encoder, FORGOTTEN_COLOR, IDLE_COLOR, Journal, Listed, PendingRangeBytes,
+    SessionBytes, StateBytes, VERSION, ViewBytes, encode_color, encode_condition, encode_head, put_field,
 };
 use crate::session::Marked;
 use crate::state::State;
 
 const UPTO: Lsn = Lsn(9);
 
-/// The state as a donor sends it.
-fn snapshot(state: &State) -> Vec<u8> {
-    let mut encoder = Encoder::new(state);
+/// The state as a donor sends it, in blocks or as every release reads it.
+fn snapshot(state: &State, has_blocks: bool) -> Vec<u8> {
+    let mut journal = Journal::default();
+    if has_blocks {
+        journal.allow_colors();
+    }
+    let mut encoder = Encoder::new(state, &journal, None);
     let mut bytes = Vec::new();
     loop {
         let (chunk, is_last) = encoder.next_chunk(100);
@@ -35,16 +39,15 @@ pub fn checkpoint(input: &[u8]) -> Option<()> {
     let (_, state) = Journal::recover(UPTO, &Bytes::copy_from_slice(input)).ok()?;
     assert!(PackedHoles::of_checkpoint(input).is_some(), "the store must find the holes too");
     state.log.validate().unwrap();
-    let written = snapshot(&state);
-
-    let mut decoder = Decoder::default();
-    for chunk in input.chunks(input.len().div_ceil(3)) {
-        decoder.add(&Bytes::copy_from_slice(chunk)).unwrap();
+    let plain = snapshot(&state, false);
+    for written in [plain.clone(), snapshot(&state, true)] {
+        let mut decoder = Decoder::default();
+        for chunk in written.chunks(written.len().div_ceil(3)) {
+            decoder.add(&Bytes::copy_from_slice(chunk)).unwrap();
+        }
+        assert_eq!(snapshot(&decoder.finish(UPTO).unwrap().state, false), plain);
+        assert_eq!(snapshot(&Journal::recover(UPTO, &written.into()).unwrap().1, false), plain);
     }
-    assert_eq!(snapshot(&decoder.finish(UPTO).unwrap().0), written);
-
-    let (_, again) = Journal::recover(UPTO, &written.clone().into()).unwrap();
-    assert_eq!(snapshot(&again), written);
     Some(())
 }
 
@@ -62,13 +65,19 @@ pub fn checkpoint_seeds() -> Vec<Vec<u8>> {
         state.tags.raise_trim(color, &tag(), number(3));
         state.tags.raise_released(color, number(2));
     }
-    let plain = snapshot(&state);
+    let plain = snapshot(&state, false);
+    let idle = encode_color(Color(0), &state.colors.get_or_new(Color(2))).encode_to_vec();
+    state.colors.restore_idle(Color(5), &idle).unwrap();
+    let mut blocks = snapshot(&state, true);
+    put_field(&mut blocks, IDLE_COLOR, &[&6_u64.to_be_bytes(), &idle]);
+    put_field(&mut blocks, FORGOTTEN_COLOR, &[&5_u64.to_be_bytes()]);
 
     state.colors.update(Color(1), |known| known.remove(&run_of(number(4), 1)));
     state.commit_trim(Color(1), number(1));
     state.tags.drop_color(Color(2));
     let journal = state.tags.changes.take().unwrap().bytes;
-    vec![plain, [journal, without_tags(&state, true, Vec::new())].concat(), with_sessions().encode_to_vec()]
+    let head = encode_head(&state, Listed::AllColorsAfterJournal, Vec::new());
+    vec![plain, blocks, [journal, head].concat(), with_sessions().encode_to_vec()]
 }
 
 fn with_sessions() -> StateBytes {

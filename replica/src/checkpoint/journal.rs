@@ -1,35 +1,77 @@
-//! Writes checkpoints, and decides what goes into the store's tag journal.
+//! Writes checkpoints, and decides what goes into the store's journal.
 //!
-//! Few tags are part of each checkpoint. Once they exceed a chunk they are in the journal instead, which gets their
-//! committed changes. A *rewrite* starts the journal, and replaces it when it is twice as large as the tags. It passes
-//! over the live table in chunks, and gets all changes from its start on, so the last value of each tag is current.
+//! Few tags and idle colors are part of each checkpoint. Once they exceed a chunk they are in the journal instead, which
+//! gets their committed changes. A *rewrite* starts the journal, and replaces it when it has grown by half. It passes
+//! over the live tables in chunks, and gets all changes from its start on, so the last value of each entry is current.
+//!
+//! The latest changes also stay in memory. They are all that a replica needs after a short absence.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use flexlog_protocol::Lsn;
 use flexlog_protocol::journal::{JOURNAL_CHUNK_BYTES, JournalWrite};
+use flexlog_protocol::transfer::Phase;
+use flexlog_protocol::{Color, Lsn, limit};
 
-use super::{Decoder, without_tags};
+use super::pass::Pass;
+use super::{Decoded, Decoder, FORGOTTEN_COLOR, IDLE_COLOR, Listed, encode_head, put_field};
 use crate::Output;
 use crate::io::Io;
 use crate::message::{Persist, RestoreError};
 use crate::state::State;
-use crate::tags::Tags;
-use crate::tags::codec::Cursor;
+
+/// The length of the changes that stay in memory, in chunks. A learner's checkpoint may have to hold them all.
+const RECENT_CHUNKS: usize = 6;
+/// What one step of a rewrite encodes, unless more has changed since the previous one.
+const STEP_BYTES: usize = 64 << 10;
 
 /// The journal of one [`State`].
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     /// `None` if no journal may be written.
     chunk_bytes: Option<usize>,
-    /// The journal's length, if it has the tags.
-    len: Option<usize>,
+    /// Whether the cluster's level allows idle colors and blocks in it.
+    may_have_colors: bool,
+    /// The journal, once it has the tags.
+    written: Option<Written>,
     rewrite: Option<Rewrite>,
 }
 
-#[derive(Debug, Default)]
-struct Rewrite {
-    cursor: Cursor,
+#[derive(Debug)]
+struct Written {
     len: usize,
+    /// Its length after the last rewrite.
+    rewritten_len: usize,
+    /// `None` unless it has the idle colors.
+    recent: Option<Recent>,
+}
+
+/// All changes above the commit `after`, in chunks. Each has the commit that it reaches.
+#[derive(Debug, Default)]
+struct Recent {
+    after: Lsn,
+    chunks: VecDeque<(Lsn, Bytes)>,
+    len: usize,
+}
+
+#[derive(Debug)]
+struct Rewrite {
+    pass: Pass,
+    len: usize,
+    /// The same after its last step, with the changes that waited then.
+    stepped_len: usize,
+}
+
+impl Written {
+    fn new(len: usize, rewritten_len: usize, has_colors: bool, state: &State) -> Self {
+        let recent = has_colors.then(|| Recent { after: state.log.commit(), ..Recent::default() });
+        Self { len, rewritten_len, recent }
+    }
+}
+
+/// The length of a rewrite, or a little more.
+fn live_bytes(state: &State, has_blocks: bool) -> usize {
+    state.tags.committed().encoded_bytes(has_blocks) + if has_blocks { state.colors.states().idle().bytes() } else { 0 }
 }
 
 impl Journal {
@@ -37,13 +79,12 @@ impl Journal {
     pub(crate) fn recover(upto: Lsn, bytes: &Bytes) -> Result<(Self, State), RestoreError> {
         let mut decoder = Decoder::default();
         decoder.add(bytes)?;
-        let len = bytes.len() - decoder.head_len();
-        let (mut state, is_journaled) = decoder.finish(upto)?;
-        if !is_journaled {
-            return Ok((Self::default(), state));
-        }
+        let Decoded { mut state, journal, has_new_fields, .. } = decoder.finish(upto)?;
+        let Some((len, has_colors)) = journal else { return Ok((Self::default(), state)) };
         state.tags.changes.get_or_insert_default();
-        Ok((Self { chunk_bytes: Some(JOURNAL_CHUNK_BYTES), len: Some(len), rewrite: None }, state))
+        let written = Some(Written::new(len, live_bytes(&state, has_colors), has_colors, &state));
+        let chunk_bytes = Some(JOURNAL_CHUNK_BYTES);
+        Ok((Self { chunk_bytes, may_have_colors: has_new_fields, written, rewrite: None }, state))
     }
 
     pub(crate) fn enable(&mut self, chunk_bytes: usize) {
@@ -54,6 +95,19 @@ impl Journal {
         self.chunk_bytes.is_some()
     }
 
+    pub(crate) fn allow_colors(&mut self) {
+        self.may_have_colors = true;
+        self.rewrite.take_if(|rewrite| !rewrite.pass.has_blocks);
+    }
+
+    pub(crate) fn may_have_colors(&self) -> bool {
+        self.may_have_colors
+    }
+
+    pub(crate) fn has_colors(&self) -> bool {
+        self.written.as_ref().is_some_and(|written| written.recent.is_some())
+    }
+
     pub(crate) fn chunk_bytes(&self) -> usize {
         self.chunk_bytes.unwrap_or(JOURNAL_CHUNK_BYTES)
     }
@@ -61,50 +115,96 @@ impl Journal {
     /// The journal for a state that is to replace this one's. A store has one rewrite, so this one's is abandoned.
     pub(crate) fn successor(&mut self) -> Self {
         self.rewrite = None;
-        Self { chunk_bytes: self.chunk_bytes, ..Self::default() }
+        Self { chunk_bytes: self.chunk_bytes, may_have_colors: self.may_have_colors, ..Self::default() }
     }
 
     /// Whether a rewrite is due or unfinished.
-    pub(crate) fn wants_rewrite(&self, tags: &Tags) -> bool {
-        let live = tags.committed().encoded_bytes;
-        let excess = self.len.map_or(live, |len| len.saturating_sub(2 * live));
-        self.rewrite.is_some() || self.chunk_bytes.is_some_and(|chunk| excess > chunk)
+    pub(crate) fn wants_rewrite(&self, state: &State) -> bool {
+        let Some(chunk_bytes) = self.chunk_bytes else { return false };
+        let live = live_bytes(state, self.may_have_colors);
+        self.rewrite.is_some()
+            || match &self.written {
+                // Without a journal, each checkpoint encodes them one by one.
+                None => live.max(live_bytes(state, false)) > chunk_bytes,
+                Some(_) if self.may_have_colors && !self.has_colors() => true,
+                Some(written) => written.len > chunk_bytes + written.rewritten_len.min(2 * live) * 3 / 2,
+            }
     }
 
     /// Writes the next chunk of a rewrite. Returns whether it was the last; the journal has then been replaced.
-    pub(crate) fn advance_rewrite(&mut self, tags: &mut Tags, io: &mut Io) -> bool {
+    pub(crate) fn advance_rewrite(&mut self, state: &mut State, io: &mut Io) -> bool {
         let mut rewrite = self.rewrite.take().unwrap_or_else(|| {
-            self.flush(tags, io);
-            tags.changes.get_or_insert_default();
+            self.flush(state, io);
+            state.tags.changes.get_or_insert_default();
             io.out.push(Output::Journal(JournalWrite::BeginRewrite));
-            Rewrite::default()
+            Rewrite { pass: Pass::new(self.may_have_colors), len: 0, stepped_len: 0 }
         });
         let mut chunk = Vec::new();
-        let is_last = rewrite.cursor.encode(&tags.committed().colors, self.chunk_bytes(), &mut chunk);
+        let waiting = state.tags.changes.as_ref().map_or(0, |changes| changes.bytes.len());
+        // It must outrun the tables' growth.
+        let changed = (rewrite.len + waiting).saturating_sub(rewrite.stepped_len);
+        let bytes = changed.max(STEP_BYTES).min(self.chunk_bytes());
+        let is_last = rewrite.pass.encode(state.colors.states(), state.tags.committed(), bytes, &mut chunk);
         rewrite.len += chunk.len();
+        rewrite.stepped_len = rewrite.len + waiting;
         io.out.push(Output::Journal(JournalWrite::AppendToRewrite(chunk.into())));
         if is_last {
             io.out.push(Output::Journal(JournalWrite::FinishRewrite));
-            self.len = Some(rewrite.len);
+            let written = Written::new(rewrite.len, rewrite.len, rewrite.pass.has_blocks, state);
+            let recent = self.written.take().and_then(|before| before.recent).or(written.recent);
+            self.written = Some(Written { recent, ..written });
         } else {
             self.rewrite = Some(rewrite);
         }
         is_last
     }
 
-    /// Passes the changes to the store once they fill a chunk.
-    pub(crate) fn flush_if_full(&mut self, tags: &mut Tags, io: &mut Io) {
+    /// Lets some colors become idle, and passes the changes to the store once they fill a chunk.
+    pub(crate) fn maintain(&mut self, state: &mut State, io: &mut Io) {
+        let State { colors, phases, tags, .. } = state;
+        if colors.has_too_many_active() {
+            let mut changes = tags.changes.as_mut().filter(|_| self.may_have_colors);
+            colors.idle_some(
+                |color| phases.committed(color) == Phase::Open,
+                |color, bytes| {
+                    changes
+                        .iter_mut()
+                        .for_each(|it| put_field(&mut it.bytes, IDLE_COLOR, &[&color.0.to_be_bytes(), bytes]))
+                },
+            );
+        }
         if tags.changes.as_ref().is_some_and(|changes| changes.bytes.len() >= self.chunk_bytes()) {
-            self.flush(tags, io);
+            self.flush(state, io);
         }
     }
 
-    fn flush(&mut self, tags: &mut Tags, io: &mut Io) {
-        let Some(changes) = tags.changes.as_mut().filter(|changes| !changes.bytes.is_empty()) else { return };
-        let bytes = Bytes::from(std::mem::take(changes).bytes);
-        if let Some(len) = &mut self.len {
-            *len += bytes.len();
+    pub(crate) fn forget_color(&self, color: Color, state: &mut State) {
+        state.colors.forget(color);
+        if let Some(changes) = state.tags.changes.as_mut().filter(|_| self.may_have_colors) {
+            put_field(&mut changes.bytes, FORGOTTEN_COLOR, &[&color.0.to_be_bytes()]);
+        }
+    }
+
+    fn flush(&mut self, state: &mut State, io: &mut Io) {
+        if let Some(changes) = state.tags.changes.as_mut().filter(|changes| !changes.bytes.is_empty()) {
+            let mut bytes = std::mem::take(changes).bytes;
+            bytes.shrink_to_fit();
+            self.append(bytes.into(), state.log.commit(), io);
+        }
+    }
+
+    fn append(&mut self, bytes: Bytes, commit: Lsn, io: &mut Io) {
+        let most_recent = limit!(RECENT_CHUNKS) * self.chunk_bytes();
+        if let Some(written) = &mut self.written {
+            written.len += bytes.len();
             io.out.push(Output::Journal(JournalWrite::Append(bytes.clone())));
+            if let Some(Recent { after, chunks, len }) = &mut written.recent {
+                *len += bytes.len();
+                chunks.push_back((commit, bytes.clone()));
+                while let Some((reached, oldest)) = chunks.pop_front_if(|_| *len > most_recent) {
+                    (*after, *len) = (reached, *len - oldest.len());
+                }
+            }
         }
         if let Some(rewrite) = &mut self.rewrite {
             rewrite.len += bytes.len();
@@ -112,158 +212,38 @@ impl Journal {
         }
     }
 
+    /// The changes that a state as of `known` lacks, and perhaps earlier ones. `None` if they are not in memory.
+    pub(super) fn changes_since(&self, known: Lsn, state: &State) -> Option<VecDeque<Bytes>> {
+        let recent = self.written.as_ref()?.recent.as_ref().filter(|recent| recent.after <= known)?;
+        let written = recent.chunks.iter().filter(|(reached, _)| *reached > known).map(|(_, chunk)| chunk.clone());
+        Some(written.chain(state.tags.changes.as_ref().map(|changes| changes.bytes.clone().into())).collect())
+    }
+
+    /// Continues this journal of `own` for `next`, which a donor has sent as these changes.
+    pub(crate) fn continue_for(&mut self, own: &mut State, next: &mut State, changes: Vec<u8>, io: &mut Io) {
+        self.flush(own, io);
+        self.append(changes.into(), next.log.commit(), io);
+        next.tags.changes.get_or_insert_default();
+    }
+
     /// Encodes the state as of the log's commit. The caller must persist the result in the same step.
     pub(crate) fn checkpoint(&mut self, state: &mut State, io: &mut Io) -> Persist {
-        let mut bytes = without_tags(state, self.len.is_some(), Vec::new());
-        if self.len.is_some() {
-            self.flush(&mut state.tags, io);
+        let listed = match self.written {
+            Some(_) if self.has_colors() => Listed::Active,
+            Some(_) => Listed::AllColorsAfterJournal,
+            None => Listed::AllColors,
+        };
+        let mut bytes = encode_head(state, listed, Vec::new());
+        if self.written.is_some() {
+            self.flush(state, io);
             io.out.push(Output::Journal(JournalWrite::Attach));
         } else {
-            let tags = state.tags.committed();
-            bytes.reserve_exact(tags.encoded_bytes);
-            Cursor::default().encode(&tags.colors, usize::MAX, &mut bytes);
+            bytes.reserve_exact(live_bytes(state, false));
+            Pass::new(false).encode(state.colors.states(), state.tags.committed(), usize::MAX, &mut bytes);
         }
         Persist::Checkpoint { upto: state.log.commit(), state: bytes.into() }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use flexlog_protocol::{Color, SeqNum, Tag};
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::checkpoint::Encoder;
-    use crate::tags::VISITED;
-
-    /// A state with its journal, over a model of the store.
-    #[derive(Default)]
-    struct Member {
-        state: State,
-        journal: Journal,
-        io: Io,
-        stored: Vec<u8>,
-        rewritten: Vec<u8>,
-        written: usize,
-    }
-
-    fn tag(name: u64) -> Tag {
-        Tag::new(format!("{name:05}")).unwrap()
-    }
-
-    fn tags_of(state: &State) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        Cursor::default().encode(&state.tags.committed().colors, usize::MAX, &mut bytes);
-        bytes
-    }
-
-    impl Member {
-        fn set(&mut self, color: Color, name: u64, last: Option<u64>) {
-            self.state.tags.set_last(Lsn(0), color, &tag(name), last.map(SeqNum::from_raw));
-            self.state.tags.commit(Lsn(0));
-            self.journal.flush_if_full(&mut self.state.tags, &mut self.io);
-        }
-
-        fn work(&mut self) {
-            if self.journal.wants_rewrite(&self.state.tags) {
-                self.journal.advance_rewrite(&mut self.state.tags, &mut self.io);
-            }
-        }
-
-        /// Writes a checkpoint, and returns what a store would recover.
-        fn checkpoint(&mut self) -> Bytes {
-            let Persist::Checkpoint { state, .. } = self.journal.checkpoint(&mut self.state, &mut self.io) else {
-                panic!("expected a checkpoint")
-            };
-            self.written += state.len();
-            for output in self.io.out.drain(..) {
-                let Output::Journal(write) = output else { panic!("unexpected {output:?}") };
-                if let JournalWrite::Append(bytes) | JournalWrite::AppendToRewrite(bytes) = &write {
-                    self.written += bytes.len();
-                }
-                write.apply_to(&mut self.stored, &mut self.rewritten);
-            }
-            [&self.stored[..], &state].concat().into()
-        }
-    }
-
-    #[test]
-    fn writes_follow_the_changed_tags_and_steps_are_bounded() {
-        let written = [1000, 10_000].map(|count| {
-            let mut member = Member::default();
-            member.journal.enable(2000);
-            for step in 0..4 * count {
-                VISITED.set(0);
-                member.set(Color(1), step % count, Some(step));
-                member.work();
-                if step.is_multiple_of(500) {
-                    assert!(member.checkpoint().len() as u64 <= 2 * 20 * count + 8000);
-                }
-                assert!(VISITED.get() < 120);
-            }
-            assert!(member.written as u64 <= 2 * 20 * 4 * count, "{}", member.written);
-            while !member.journal.advance_rewrite(&mut member.state.tags, &mut member.io) {}
-            member.checkpoint();
-            member.written = 0;
-            for step in 0..1000 {
-                member.set(Color(1), step % 10, Some(step));
-                member.work();
-            }
-            member.checkpoint();
-            member.written
-        });
-        assert_eq!(written, [10 * 20 + 2; 2]);
-    }
-
-    #[test]
-    fn a_snapshot_is_of_one_moment_and_its_steps_are_bounded() {
-        for count in [1000, 10_000] {
-            let mut member = Member::default();
-            for name in 0..count {
-                member.set(Color(name % 2), name, Some(name));
-                member.state.tags.raise_trim(Color(1), &tag(name / 4), SeqNum::from_raw(1));
-            }
-            let expected = tags_of(&member.state);
-            VISITED.set(0);
-            let (mut encoder, mut decoder) = (Encoder::new(&member.state), Decoder::default());
-            for step in 1.. {
-                let (mut chunk, is_last) = encoder.next_chunk(2000);
-                assert!(VISITED.replace(0) < 120);
-                member.set(Color(1), count - step, None);
-                decoder.add(&chunk.split_to(step as usize % chunk.len())).unwrap();
-                decoder.add(&chunk).unwrap();
-                if is_last {
-                    break;
-                }
-            }
-            assert_eq!(tags_of(&decoder.finish(Lsn(0)).unwrap().0), expected);
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn every_checkpoint_restores_the_tags(steps in proptest::collection::vec((0..20, 0..2_u64, 0..6_u64), 0..150)) {
-            let mut member = Member::default();
-            for (now, (action, color, name)) in (10..).zip(steps) {
-                member.journal.enable(50);
-                let (tags, color) = (&mut member.state.tags, Color(color));
-                match action {
-                    0 => tags.drop_color(color),
-                    1 => tags.on_color_trimmed(color, SeqNum::from_raw(now - 10)),
-                    2 => tags.raise_released(color, SeqNum::from_raw(now)),
-                    3..6 => _ = tags.raise_trim(color, &tag(name), SeqNum::from_raw(now)),
-                    6..8 => member.set(color, name, None),
-                    8..14 => member.set(color, name, Some(now)),
-                    14..18 => member.work(),
-                    _ => {
-                        let recovered = Journal::recover(Lsn(0), &member.checkpoint()).unwrap();
-                        prop_assert_eq!(tags_of(&recovered.1), tags_of(&member.state));
-                        if name == 0 {
-                            (member.journal, member.state) = recovered;
-                        }
-                    }
-                }
-            }
-        }
-    }
-}
+mod tests;

@@ -16,24 +16,62 @@ use flexlog_protocol::transfer::{ColorImage, Image, Scope};
 use flexlog_protocol::{Color, SeqNum, Token};
 use prost::encoding::encode_varint;
 
-use crate::color::ColorStates;
 use crate::state::State;
-use crate::tags::ColorTags;
+use crate::tags::Committed;
 
 /// The approximate number of bytes in one answer.
-const CHUNK_BYTES: usize = 512 << 10;
+const IMAGE_CHUNK_BYTES: usize = 128 << 10;
 /// The encoded bytes before a tag, and of each of its numbers.
 const TAG_HEAD: usize = 4;
 const NUMBER: usize = 9;
 
+type Sorted = Peekable<Box<dyn Iterator<Item = (Vec<u8>, SeqNum)> + Send + Sync>>;
+
+/// The tags of one color that are not encoded yet: their last numbers, and their trim points.
+struct ColorTags {
+    sorted: [Sorted; 2],
+    /// The length of the encoding of all.
+    len: usize,
+}
+
+impl ColorTags {
+    fn of(color: Color, tags: &Committed) -> Option<Self> {
+        let (lasts, trims) = (tags.totals(color).lasts, tags.trims(color));
+        let trim_bytes = trims.map_or(0, |it| it.size.with(TAG_HEAD + NUMBER) - it.with_last.with(TAG_HEAD));
+        let len = Some(lasts.with(TAG_HEAD + NUMBER) + trim_bytes).filter(|len| *len > 0)?;
+        let points = trims.map(|trims| trims.ascending(SeqNum::MAX)).into_iter().flatten();
+        let sorted: [Box<dyn Iterator<Item = _> + Send + Sync>; 2] =
+            [Box::new(tags.lasts(color, &[], SeqNum::MAX)), Box::new(points)];
+        Some(Self { sorted: sorted.map(Iterator::peekable), len })
+    }
+
+    /// Fills a chunk. Returns whether no tag is left.
+    fn put(&mut self, chunk: &mut Vec<u8>) -> bool {
+        while let Some(tag) = self.sorted.iter_mut().filter_map(|tags| Some(&tags.peek()?.0)).min().cloned() {
+            if chunk.len() >= IMAGE_CHUNK_BYTES {
+                return false;
+            }
+            let start = chunk.len();
+            chunk.extend_from_slice(&[0x3a, 0, 0x0a, tag.len() as u8]);
+            chunk.extend_from_slice(&tag);
+            for (tags, key) in self.sorted.iter_mut().zip([0x11, 0x19]) {
+                if let Some((_, number)) = tags.next_if(|(other, _)| *other == tag) {
+                    chunk.push(key);
+                    chunk.extend_from_slice(&number.to_raw().to_le_bytes());
+                }
+            }
+            chunk[start + 1] = (chunk.len() - start - 2) as u8;
+        }
+        true
+    }
+}
+
 /// Encoded bytes, and the tags that follow them.
-type Part = (Bytes, ColorTags);
+type Part = (Bytes, Option<ColorTags>);
 
 /// An image that is read once, in order. The latest chunk can be read again.
 pub(super) struct ImageReader {
     parts: Peekable<Box<dyn Iterator<Item = Part> + Send + Sync>>,
-    /// The next tag of the first part.
-    tag: Vec<u8>,
     chunk: Bytes,
     chunk_offset: u64,
 }
@@ -45,14 +83,17 @@ impl fmt::Debug for ImageReader {
 }
 
 impl ImageReader {
-    /// The image of `scope` as of the commit, which has these colors and tags.
-    pub(super) fn of(state: &State, scope: Scope, colors: ColorStates, mut tags: BTreeMap<Color, ColorTags>) -> Self {
-        let phases = state.phases.freeze();
+    /// The image of `scope` as of the commit.
+    pub(super) fn of(state: &State, scope: Scope) -> Self {
+        let (phases, tags) = (state.phases.freeze(), state.tags.committed().clone());
+        let only = if let Scope::Color(color) = scope { Some(color) } else { None };
+        let colors = state.colors.states().iter_from(only.unwrap_or_default());
+        let colors = colors.take_while(move |(color, _)| only.is_none_or(|only| only == *color));
         let mut undecided = BTreeMap::<_, Vec<_>>::new();
         for (color, first, count, decision) in state.undecided.list() {
             undecided.entry(color).or_default().push((Range { first, count }, decision));
         }
-        let images = colors.into_iter().map(move |(color, known)| {
+        let images = colors.map(move |(color, known)| {
             let mut image = ColorImage {
                 color,
                 phase: phases.committed(color),
@@ -67,7 +108,7 @@ impl ImageReader {
                 image.holes = known.settled().listed_holes().collect();
                 image.undecided = undecided.remove(&color).unwrap_or_default();
             }
-            (image, tags.remove(&color).unwrap_or_default())
+            (image, if scope == Scope::Ends { None } else { ColorTags::of(color, &tags) })
         });
         let commits = state.decisions.list().filter(|(_, commit)| *commit && scope != Scope::Ends);
         let packed = match scope {
@@ -81,22 +122,22 @@ impl ImageReader {
     /// The images of `colors` have no tags.
     fn new(
         prefix: Bytes,
-        colors: impl Iterator<Item = (ColorImage, ColorTags)> + Send + Sync + 'static,
+        colors: impl Iterator<Item = (ColorImage, Option<ColorTags>)> + Send + Sync + 'static,
         commits: Vec<Token>,
     ) -> Self {
         let colors = colors.map(|(color, tags)| {
             let fields = color.to_vec();
-            let len = fields.len() + tags.distinct_bytes(TAG_HEAD) + NUMBER * (tags.lasts.len() + tags.trims.len());
+            let len = fields.len() + tags.as_ref().map_or(0, |tags| tags.len);
             let mut head = vec![0x0a];
             encode_varint(len as u64, &mut head);
             head.extend(fields);
             (head.into(), tags)
         });
-        let without_tags = |bytes| std::iter::once((bytes, ColorTags::default()));
+        let without_tags = |bytes| std::iter::once((bytes, None));
         let suffix = Image { colors: Vec::new(), commits }.to_bytes();
         let parts: Box<dyn Iterator<Item = Part> + Send + Sync> =
             Box::new(without_tags(prefix).chain(colors).chain(without_tags(suffix)));
-        Self { parts: parts.peekable(), tag: Vec::new(), chunk: Bytes::new(), chunk_offset: 0 }
+        Self { parts: parts.peekable(), chunk: Bytes::new(), chunk_offset: 0 }
     }
 
     /// Some bytes from `offset` on, or none beyond those read so far. `None` if they have been discarded.
@@ -111,49 +152,21 @@ impl ImageReader {
 
     fn next_chunk(&mut self) -> Vec<u8> {
         let mut chunk = Vec::new();
-        while chunk.len() < CHUNK_BYTES
+        while chunk.len() < IMAGE_CHUNK_BYTES
             && let Some((head, tags)) = self.parts.peek_mut()
         {
-            let len = head.len().min(CHUNK_BYTES - chunk.len());
+            let len = head.len().min(IMAGE_CHUNK_BYTES - chunk.len());
             chunk.extend_from_slice(&head[..len]);
             head.advance(len);
             if !head.is_empty() {
                 break;
             }
-            let next = put_tags(tags, &self.tag, &mut chunk);
-            if next.is_none() {
+            if tags.as_mut().is_none_or(|tags| tags.put(&mut chunk)) {
                 self.parts.next();
             }
-            self.tag = next.unwrap_or_default();
         }
         chunk
     }
-}
-
-/// Fills a chunk with the tags from `from` on, and frees them. Returns the next tag.
-fn put_tags(tags: &mut ColorTags, from: &[u8], chunk: &mut Vec<u8>) -> Option<Vec<u8>> {
-    let mut scans = [&tags.lasts, &tags.trims].map(|table| table.scan(from, SeqNum::MAX).peekable());
-    let mut counts = [0; 2];
-    let next = loop {
-        let tag = scans.iter_mut().filter_map(|scan| Some(scan.peek()?.0)).min()?;
-        if chunk.len() >= CHUNK_BYTES {
-            break tag.to_vec();
-        }
-        let start = chunk.len();
-        chunk.extend_from_slice(&[0x3a, 0, 0x0a, tag.len() as u8]);
-        chunk.extend_from_slice(tag);
-        for (nth, key) in [0x11, 0x19].into_iter().enumerate() {
-            if let Some((_, number)) = scans[nth].next_if(|(other, _)| *other == tag) {
-                chunk.push(key);
-                chunk.extend_from_slice(&number.to_raw().to_le_bytes());
-                counts[nth] += 1;
-            }
-        }
-        chunk[start + 1] = (chunk.len() - start - 2) as u8;
-    };
-    tags.lasts.drop_first(counts[0]);
-    tags.trims.drop_first(counts[1]);
-    Some(next)
 }
 
 #[cfg(test)]
@@ -162,10 +175,11 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use flexlog_protocol::Tag;
+    use flexlog_protocol::probes::take_visits;
     use flexlog_protocol::transfer::TagState;
 
     use super::*;
-    use crate::tags::{Tags, VISITED};
+    use crate::tags::Tags;
 
     #[test]
     fn a_step_encodes_only_the_colors_of_its_chunk() {
@@ -173,7 +187,7 @@ mod tests {
         let counter = Arc::clone(&encoded);
         let colors = (0..300_000).map(move |nth| {
             counter.fetch_add(1, Ordering::Relaxed);
-            (ColorImage { color: Color(nth), end: SeqNum::MAX, ..ColorImage::default() }, ColorTags::default())
+            (ColorImage { color: Color(nth), end: SeqNum::MAX, ..ColorImage::default() }, None)
         });
         let (mut reader, mut bytes) = (ImageReader::new(Bytes::new(), colors, Vec::new()), Vec::new());
         while let Some(chunk) = reader.read(bytes.len() as u64).filter(|chunk| !chunk.is_empty()) {
@@ -196,12 +210,13 @@ mod tests {
             let tags = Tags::restore(lasts, states.clone().filter_map(|it| Some((Color(1), it.tag, it.trim?))));
             let color = ColorImage { epochs: vec![SeqNum::MAX; 1000], ..ColorImage::default() };
             let mut image = Image { colors: vec![color; 2], commits: vec![Token::default()] };
-            VISITED.set(0);
-            let colors = image.colors.clone().into_iter().zip(vec![tags.committed().colors[&Color(1)].clone(); 2]);
+            take_visits();
+            let colors =
+                image.colors.clone().into_iter().zip([(); 2].map(|()| ColorTags::of(Color(1), tags.committed())));
             let mut reader = ImageReader::new(Bytes::new(), colors, image.commits.clone());
             let mut bytes = Vec::new();
             while let Some(chunk) = reader.read(bytes.len() as u64).filter(|chunk| !chunk.is_empty()) {
-                assert!(VISITED.replace(0) < 15_000);
+                assert!(take_visits() < 15_000);
                 assert_eq!(reader.read(u64::MAX), Some(Bytes::new()));
                 assert_eq!(reader.read(bytes.len() as u64).as_ref(), Some(&chunk));
                 bytes.extend_from_slice(&chunk);

@@ -171,7 +171,7 @@ impl Replica {
     fn forget_color(&mut self, color: Color) {
         mark!("a color is forgotten");
         self.state.commit_trim(color, SeqNum::MAX);
-        self.state.colors.forget(color);
+        self.journal.forget_color(color, &mut self.state);
         self.follower.forget(color);
         self.donor.pin.forget(color);
         self.readers.tallies.trim(color, SeqNum::MAX);

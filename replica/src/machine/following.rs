@@ -63,6 +63,7 @@ impl Replica {
             }
             ToMember::Refused(command) => self.exports.on_outcome(&command, None, &mut self.io),
             ToMember::ReleaseOutcome { ask, is_written, last } => self.releases.on_outcome(ask, is_written, last),
+            ToMember::AskEnds(colors) => self.send_ends(colors),
             ToMember::Learn { from, behind } => self.on_learn(from, behind),
             ToMember::SessionRefused { nonce } => {
                 self.appenders.openings.finish(nonce, &Err(Failure::TooManySessions), &mut self.io);
@@ -232,15 +233,18 @@ impl Replica {
         // A repeated report must not include entries that are not durable yet: they are acknowledged once they are
         // durable. A learner reports an empty log.
         let last = if is_learning { (Epoch(0), Lsn(0)) } else { state.log.durable_end() };
+        let staged = state.sessions.staged(io);
+        let (colors, phases) = self.reported_colors(&staged);
+        let Self { state, io, .. } = self;
         let report = SealReport {
             last,
             commit: state.log.commit(),
             view: state.log.view().cloned(),
             entries: state.log.uncommitted().take_while(|entry| entry.lsn <= last.1).cloned().collect(),
-            staged: state.sessions.staged(io),
-            colors: state.colors.ends(),
+            staged,
+            colors,
             sessions: state.sessions.committed(state.log.commit()).into_iter().map(|(id, _)| id).collect(),
-            phases: state.phases.list(),
+            phases,
         };
         let placements: Vec<ToLeader> =
             report.staged.iter().filter_map(|staged| state.placement_report(*staged)).collect();

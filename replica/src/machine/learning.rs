@@ -9,9 +9,8 @@ use super::Replica;
 use super::role::Role;
 use crate::Output;
 use crate::catch_up::learner::{Learner, Snapshot};
-use crate::checkpoint::Journal;
+use crate::checkpoint::{Decoded, Journal, Tables};
 use crate::io::Io;
-use crate::state::State;
 
 impl Replica {
     /// Handles the leader's instruction to catch up from `donor`.
@@ -41,14 +40,16 @@ impl Replica {
             self.io.send_leader(ToLeader::Learned { upto: commit });
         } else {
             mark!("a copy begins");
-            self.role = Role::Learner(Learner::start(donor, min_commit, log, &mut self.io));
+            let base = self.journal.has_colors().then(|| Tables::of(&self.state));
+            self.role = Role::Learner(Learner::start(donor, min_commit, log, base, &mut self.io));
         }
     }
 
     /// Handles the donor's snapshot as of `upto`. The two logs are identical up to `common_end`.
-    pub(super) fn on_snapshot(&mut self, donor: ReplicaId, common_end: Lsn, upto: Lsn, state: State) {
+    pub(super) fn on_snapshot(&mut self, donor: ReplicaId, common_end: Lsn, upto: Lsn, decoded: Decoded) {
+        let Decoded { state, changes, .. } = decoded;
         let Some(common_end) = self.match_log(donor, &state.log, common_end.min(upto)) else { return };
-        let snapshot = Snapshot { state, journal: Journal::default() };
+        let snapshot = Snapshot { state, changes, journal: Journal::default() };
         self.state.truncate(common_end, &mut self.io);
         // The remaining entries are also in the donor's log, where they are committed.
         self.commit_upto(common_end);
@@ -56,7 +57,7 @@ impl Replica {
             self.write_checkpoint();
         }
         if let Role::Learner(learner) = &mut self.role
-            && let Some(snapshot) = learner.copy_records(snapshot, &self.state.colors, &mut self.io)
+            && let Some(snapshot) = learner.copy_records(snapshot, &self.state, &mut self.io)
         {
             self.on_records_copied(snapshot);
         }
@@ -113,9 +114,14 @@ impl Replica {
     }
 
     fn on_records_copied(&mut self, mut snapshot: Snapshot) {
+        if let Some(changes) = snapshot.changes.take() {
+            self.journal.continue_for(&mut self.state, &mut snapshot.state, changes, &mut self.io);
+            snapshot.journal = std::mem::take(&mut self.journal);
+            return self.install(snapshot);
+        }
         snapshot.journal = self.journal.successor();
         match &mut self.role {
-            Role::Learner(learner) if snapshot.journal.wants_rewrite(&snapshot.state.tags) => {
+            Role::Learner(learner) if snapshot.journal.wants_rewrite(&snapshot.state) => {
                 mark!("a learner saves a tag journal");
                 learner.start_saving(snapshot)
             }
@@ -132,17 +138,19 @@ impl Replica {
     }
 
     /// Makes the snapshot this replica's state. All records that it covers are durable here.
-    fn install(&mut self, Snapshot { mut state, journal }: Snapshot) {
+    fn install(&mut self, Snapshot { mut state, mut journal, .. }: Snapshot) {
         mark!("a snapshot is installed");
         let upto = state.log.commit();
         for id in self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id)) {
             self.appenders.on_session_closed(*id, &[], &mut self.io);
         }
         self.appenders.forgotten.events += 1;
+        if self.journal.may_have_colors() {
+            journal.allow_colors();
+        }
         self.journal = journal;
         state.copied = self.state.copied_after(upto).collect();
         let checkpoint = self.journal.checkpoint(&mut state, &mut self.io);
-        state.tags.succeed(std::mem::take(&mut self.state.tags));
         self.state.install(state, &mut self.io);
         self.io.persist(checkpoint);
         // Only that checkpoint says that these records may be missing.

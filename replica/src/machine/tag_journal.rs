@@ -1,4 +1,4 @@
-//! The tag journal and the memory budget, which together set the number of tag slots.
+//! The journal of tags and idle colors, and the memory budget. Together they set the number of tag slots.
 
 use super::Replica;
 use crate::STEP_PAUSE_MICROS;
@@ -31,32 +31,43 @@ impl Replica {
         self.state.tags.budget.has_journal = true;
     }
 
+    /// Leaves idle colors out of checkpoints, snapshots and seal reports from now on. All programs of the cluster must
+    /// have [`IDLE_COLORS_LEVEL`](flexlog_protocol::journal::IDLE_COLORS_LEVEL).
+    pub fn omit_idle_colors(&mut self) {
+        self.journal.allow_colors();
+    }
+
     /// Whether [`Input::JournalReady`](crate::Input::JournalReady) would write a chunk.
     #[must_use]
     pub fn wants_journal_rewrite(&self, is_damaged: bool) -> bool {
-        let is_due = || is_damaged && self.journal.is_enabled() || self.journal.wants_rewrite(&self.state.tags);
-        !self.io.is_stopped() && self.role.learner().map_or_else(is_due, Learner::is_saving)
+        let is_due = || is_damaged && self.journal.is_enabled() || self.journal.wants_rewrite(&self.state);
+        !self.io.is_stopped()
+            && self.rewrite_at.is_none()
+            && self.role.learner().map_or_else(is_due, Learner::is_saving)
     }
 
     pub(super) fn on_journal_ready(&mut self, is_damaged: bool) {
         if !self.wants_journal_rewrite(is_damaged) {
             return;
         }
+        // Without a pause, the engine would write all chunks before it looks at its clients.
+        self.rewrite_at = Some(self.io.now.after(STEP_PAUSE_MICROS));
         if self.is_learning() {
             self.save_snapshot_tags();
         } else {
-            self.journal.advance_rewrite(&mut self.state.tags, &mut self.io);
+            self.journal.advance_rewrite(&mut self.state, &mut self.io);
         }
     }
 
-    /// Does a bounded amount of the tags' upkeep at the end of a step.
-    pub(super) fn maintain_tags(&mut self) {
-        let Self { state, journal, cleanup_at, io, .. } = self;
-        journal.flush_if_full(&mut state.tags, io);
+    /// Does a bounded amount of upkeep at the end of a step.
+    pub(super) fn maintain_tables(&mut self) {
+        let Self { state, journal, cleanup_at, rewrite_at, io, .. } = self;
+        rewrite_at.take_if(|at| *at <= io.now);
+        journal.maintain(state, io);
         if cleanup_at.take_if(|at| *at <= io.now).is_some() {
             state.tags.clean_up();
         }
-        if state.tags.committed().needs_cleanup() {
+        if state.tags.committed().needs_cleanup() || state.colors.has_too_many_active() {
             cleanup_at.get_or_insert(io.now.after(STEP_PAUSE_MICROS));
         }
     }

@@ -1,6 +1,5 @@
 //! Read-only access to the shard's tag slots, for the server's quotas and its sweep of idempotency keys.
 
-use flexlog_protocol::tag_map::TagId;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, SeqNum, Tag, Token};
 
@@ -46,13 +45,33 @@ impl Replica {
         self.state.is_committed_tail(color, tail)
     }
 
-    /// The colors that have idempotency keys, in no particular order.
-    pub fn keyed_colors(&self) -> impl Iterator<Item = Color> {
-        self.state.tags.keyed_colors()
+    /// The colors that occupy tag slots as of the commit, each with their number.
+    pub fn tagged_colors(&self) -> impl Iterator<Item = (Color, usize)> {
+        let tags = &self.state.tags;
+        let lasts = tags.committed().totals_from(Color(0)).map(|(color, totals)| (color, totals.lasts.tags));
+        let trims = tags.committed().trims_from(Color(0)).map(|(color, trims)| (color, trims.size.tags));
+        let lasts = lasts.filter(|(color, count)| *count > tags.trimmed_count(*color));
+        lasts.chain(trims.filter(|(color, count)| *count >= tags.committed().totals(*color).lasts.tags))
+    }
+
+    /// The colors from `from` on that have idempotency keys, ascending.
+    pub fn keyed_colors(&self, from: Color) -> impl Iterator<Item = Color> {
+        self.state.tags.committed().keyed_from(from)
+    }
+
+    /// The colors from `from` on that have tags or have released some, ascending. Each comes with [`Self::has_had_keys`].
+    pub fn key_history(&self, from: Color) -> impl Iterator<Item = (Color, bool)> {
+        self.state.tags.committed().totals_from(from).map(|(color, totals)| (color, totals.has_had_keys()))
+    }
+
+    /// Whether a color has idempotency keys, or untrimmed records whose tags were released.
+    #[must_use]
+    pub fn has_had_keys(&self, color: Color) -> bool {
+        self.state.tags.committed().totals(color).has_had_keys()
     }
 
     /// The tags of `color` that have a slot and no number above `upto`, ascending from `from`, with their last numbers.
-    pub fn idle_tags(&self, color: Color, from: &[u8], upto: SeqNum) -> impl Iterator<Item = (&[u8], SeqNum)> {
+    pub fn idle_tags(&self, color: Color, from: &[u8], upto: SeqNum) -> impl Iterator<Item = (Vec<u8>, SeqNum)> {
         self.state.tags.slots(color, from, upto)
     }
 
@@ -66,15 +85,10 @@ impl Replica {
         (done < Some(upto)).then_some((done, upto))
     }
 
-    /// The colors from `from` on that have tags, each with its lowest tag that has this prefix.
-    pub fn lowest_tags(&self, from: Color, prefix: &str) -> impl Iterator<Item = (Color, Option<(Tag, SeqNum)>)> {
+    /// The committed holds of all open Kafka transactions, with their colors and numbers.
+    pub fn holds(&self) -> impl Iterator<Item = (Color, Tag, SeqNum)> {
         let tags = &self.state.tags;
-        tags.committed().colors.range(from..).map(move |(color, _)| (*color, tags.lowest(*color, prefix)))
-    }
-
-    /// Scans a color's slots from `from` on. Each slot yields its tag if that is an idempotency key whose records are
-    /// all trimmed.
-    pub fn spent_keys(&self, color: Color, from: TagId) -> impl Iterator<Item = Option<Tag>> {
-        self.trim_point(color).into_iter().flat_map(move |point| self.state.tags.spent_keys(color, point, from))
+        let of_color = |&color: &Color| tags.holds(color).map(move |(tag, number)| (color, tag, number));
+        tags.committed().held().iter().flat_map(of_color)
     }
 }

@@ -189,7 +189,7 @@ impl ReadHandler<'_> {
         let (conn, _) = query.caller;
         match records.into_iter().find(|(found, _)| *found == number) {
             // It was removed during the read.
-            _ if state.colors.holes(color).contains(number) => self.serve(query),
+            _ if state.colors.is_hole(color, number) => self.serve(query),
             Some((_, record)) if state.tags.is_removed(color, number, &record) => {
                 self.skip_removed_record(query, number)
             }
@@ -251,7 +251,8 @@ impl ReadHandler<'_> {
         if let Some((first, last)) = ends.filter(|_| found.is_none()) {
             // None of them is visible: the answer may lie beyond.
             query.skips += 1;
-            let holes = state.colors.holes(color);
+            let known = state.colors.get_or_new(color);
+            let holes = &known.settled().holes;
             let first = holes.run_at(first).map_or(first, |hole| hole.start);
             let next = holes.skip(last.above()).min(upto).max(last.above());
             let tag_trim = query.tag.as_ref().and_then(|tag| state.tags.trim_point(color, tag));
@@ -267,7 +268,7 @@ impl ReadHandler<'_> {
             (QueryKind::Read(n), Some((number, record))) if number == n => self.record(&query, number, record),
             _ if query.starts_at_or_below(trim) => return self.serve(query),
             _ if query.starts_at_or_below(horizon) => return self.park(query),
-            (QueryKind::Read(n), None) if state.colors.holes(color).contains(n) => Answer::Hole { id },
+            (QueryKind::Read(n), None) if state.colors.is_hole(color, n) => Answer::Hole { id },
             (QueryKind::Next(_), None) => return self.serve(Query { searched_upto: upto, ..query }),
             (QueryKind::Next(_), Some((number, record))) => self.record(&query, number, record),
             (QueryKind::Prev(_), Some((number, record))) if Some(number) > horizon => {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use flexlog_protocol::api::{Answer, Failure};
-use flexlog_protocol::transaction::{HOLD_PREFIX, MAX_HOLES, Stable};
+use flexlog_protocol::transaction::{MAX_HOLES, Stable};
 use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
@@ -112,8 +112,7 @@ impl Query {
     }
 
     pub(super) fn verdict(&self, state: &State) -> Verdict {
-        let unknown = ColorState::new(self.color);
-        let color = state.colors.get(self.color).unwrap_or(&unknown);
+        let color = &state.colors.get_or_new(self.color);
         let evaluate = |first_pending| self.evaluate(state, color, first_pending);
         let Some((number, decision, is_overdue)) = state.undecided.first(self.color) else { return evaluate(None) };
         match evaluate(Some(number)) {
@@ -254,10 +253,12 @@ impl Query {
     fn stable(&self, state: &State, color: &ColorState, from: SeqNum) -> Stable {
         let hold = match &self.tag {
             Some(tag) => state.tags.committed_last(self.color, tag).map(|last| (tag.clone(), last)),
-            None => state.tags.lowest(self.color, HOLD_PREFIX),
+            None => state.tags.holds(self.color).min_by_key(|(_, number)| *number),
         };
         let mut stable = Stable { end: color.stable(), hold, trim_point: color.trim_point(), holes: Vec::new() };
-        stable.holes = state.colors.holes(self.color).overlapping(from..stable.bound()).take(MAX_HOLES).collect();
+        let numbers = from..stable.bound();
+        stable.holes =
+            state.colors.with_holes(self.color, |holes| holes.overlapping(numbers).take(MAX_HOLES).collect());
         stable
     }
 

@@ -17,6 +17,7 @@
 mod tallies;
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, Failure, StatsReport};
 use flexlog_protocol::summary::{Hidden, Summary, SummaryQuery, Totals, Wanted};
@@ -130,7 +131,8 @@ impl ReadHandler<'_> {
         let chunks = self.readers.tallies.chunks(color, &count).unwrap_or(&no_chunks);
         // Another query may have counted further. The total includes its chunks, so no gap may remain below them.
         let upto = if matches!(goal, Goal::Excess(_)) { upto } else { upto.max(chunks.end()) };
-        let holes = self.state.colors.holes(color);
+        let known = self.state.colors.get_or_new(color);
+        let holes = &known.settled().holes;
         let searched_upto = if query.sought_time().is_some() { holes.skip(query.searched_upto) } else { SeqNum::MIN };
         let from = self.first_untrimmed(color).max(searched_upto).max(count.floor);
         let gap = chunks.gap(from..upto.min(count.split)).or_else(|| chunks.gap(from..upto));
@@ -182,7 +184,8 @@ impl ReadHandler<'_> {
         let ClientFetch::Search { query, upto } = read else { return false };
         let QueryKind::Stats(count @ Count { goal: Goal::Excess(_), .. }) = query.kind else { return false };
         let (conn, id) = query.caller;
-        let narrow = self.state.colors.get(query.color).and_then(ColorState::narrow);
+        let known = self.state.colors.get(query.color);
+        let narrow = known.as_deref().and_then(ColorState::narrow);
         let failed = narrow.and_then(|state| state.next_record(query.searched_upto)).unwrap_or(query.searched_upto);
         let end = count.upto.max(*upto);
         let floor = narrow.map_or(middle(failed, end), |state| middle_record(state, failed, end));
@@ -192,28 +195,33 @@ impl ReadHandler<'_> {
     }
 
     /// The state of a color, if the store has a record for each of its numbers from `from` on that is no hole.
-    fn dense_color(&self, color: Color, from: SeqNum) -> Option<&Narrow> {
-        let ColorState::Narrow(state) = self.state.colors.get(color)? else { return None };
-        (self.state.tags.may_lack_upto(color) < Some(from)).then_some(state)
+    fn dense_color(&self, color: Color, from: SeqNum) -> Option<Arc<ColorState>> {
+        self.state.colors.get(color).filter(|_| !color.is_wide() && self.state.tags.may_lack_upto(color) < Some(from))
     }
 
     /// Like [`Self::totals_query`], but without the holes if [`Self::may_count_void`] can check the answer.
     fn first_totals_query(&self, color: Color, numbers: Range<SeqNum>) -> SummaryQuery {
         let Some(state) = self.dense_color(color, numbers.start) else { return self.totals_query(color, numbers) };
-        let end =
-            state.settled.holes.overlapping(numbers.clone()).nth(MAX_UNLISTED_HOLES).map_or(numbers.end, |it| it.start);
+        let end = state
+            .settled()
+            .holes
+            .overlapping(numbers.clone())
+            .nth(MAX_UNLISTED_HOLES)
+            .map_or(numbers.end, |it| it.start);
         SummaryQuery { color, numbers: numbers.start..end, wanted: Wanted::Totals(Hidden::default()) }
     }
 
     /// Whether a store that has `records` in `numbers` may have void ones among them.
     fn may_count_void(&self, color: Color, numbers: Range<SeqNum>, records: u64) -> bool {
-        self.dense_color(color, numbers.start).is_none_or(|state| state.count_records(numbers) != records)
+        let known = self.dense_color(color, numbers.start);
+        known.as_deref().and_then(ColorState::narrow).is_none_or(|state| state.count_records(numbers) != records)
     }
 
     /// The question for the totals of `numbers`, or of a prefix if they have many holes.
     fn totals_query(&self, color: Color, mut numbers: Range<SeqNum>) -> SummaryQuery {
         let mut hidden = Hidden::default();
-        let mut holes = self.state.colors.holes(color).overlapping(numbers.clone());
+        let known = self.state.colors.get_or_new(color);
+        let mut holes = known.settled().holes.overlapping(numbers.clone());
         hidden.holes.extend(holes.by_ref().take(MAX_HOLES));
         numbers.end = holes.next().map_or(numbers.end, |hole| hole.start);
         let mut tags = self.state.tags.highest_trim_points(color).take_while(|(_, point)| *point >= numbers.start);
@@ -224,7 +232,8 @@ impl ReadHandler<'_> {
 
     /// All trimmed tags are listed if looking them up costs less than reading `numbers`.
     fn tags_to_list(&self, color: Color, numbers: &Range<SeqNum>) -> usize {
-        let Some(ColorState::Narrow(state)) = self.state.colors.get(color) else { return FEW_TAGS };
+        let known = self.state.colors.get(color);
+        let Some(ColorState::Narrow(state)) = known.as_deref() else { return FEW_TAGS };
         let most = (state.count_assigned(numbers) / RECORDS_PER_LOOKUP).min(MAX_TAGS as u64) as usize;
         if self.state.tags.trimmed_count(color) <= most { most } else { FEW_TAGS }
     }

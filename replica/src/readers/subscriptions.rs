@@ -300,7 +300,7 @@ impl ReadHandler<'_> {
         }
         if subscription.next < upto {
             let upto = upto.min(subscription.tag_end);
-            let first = match color {
+            let first = match &*color {
                 ColorState::Narrow(color) if subscription.tag.is_none() => {
                     color.next_record(subscription.next).filter(|next| *next < upto)
                 }
@@ -360,7 +360,7 @@ impl ReadHandler<'_> {
         let known = state.colors.get(color);
         let mut end = records.last().map_or(upto, SeqNum::above);
         if !is_search
-            && let Some(known) = known
+            && let Some(known) = &known
             && let Some(missing) = known.first_missing(
                 next..end,
                 records.iter().map(|(number, _)| number),
@@ -379,8 +379,8 @@ impl ReadHandler<'_> {
         }
         let has_read = !records.is_empty();
         let records = state.visible_block(color, subscription.tag.as_ref(), records);
-        let has_record_from =
-            |from| known.and_then(ColorState::narrow).and_then(|it| it.next_record(from)).is_some_and(|it| it < upto);
+        let narrow = known.as_deref().and_then(ColorState::narrow);
+        let has_record_from = |from| narrow.and_then(|it| it.next_record(from)).is_some_and(|it| it < upto);
         if is_search {
             subscription.next = end;
             if subscription.tag.is_none() || !records.is_empty() || subscription.is_progress_due() {

@@ -4,19 +4,18 @@
 //! key of the field, length | 0x08, color (varint) | 0x12, length, tag | 0x19, number (8 bytes)
 //! ```
 //!
-//! A whole state needs only the first three fields below. The others occur only in a journal.
+//! A whole state needs only the first three fields below. The others occur only among changes.
 
-use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 
 use bytes::Bytes;
 use flexlog_protocol::limits::MAX_TAG_BYTES;
-use flexlog_protocol::tag_map::TagMap;
 use flexlog_protocol::{Color, SeqNum, Tag};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use rustc_hash::{FxBuildHasher, FxHashMap};
 
-use super::committed::{Change, ColorTags, Committed};
-use super::table::Table;
+use super::committed::{Change, Committed};
 use crate::message::RestoreError;
 
 const LAST: u32 = 7;
@@ -37,16 +36,11 @@ struct ChangeBytes {
 }
 
 /// The bytes of a last number or trim point besides its tag.
-fn overhead(color: Color) -> usize {
+pub(super) fn overhead(color: Color) -> usize {
     14 + encoded_len_varint(color.0)
 }
 
-pub(super) fn encoded_len(color: Color, tags: &ColorTags) -> usize {
-    let overhead = overhead(color);
-    tags.lasts.bytes(overhead) + tags.trims.bytes(overhead) + tags.released.map_or(0, |_| overhead + 1)
-}
-
-fn put(into: &mut Vec<u8>, color: Color, change: Change<'_>) {
+pub(crate) fn put(into: &mut Vec<u8>, color: Color, change: Change<'_>) {
     const { assert!(11 + 2 + MAX_TAG_BYTES + 9 < 0x80, "each length is one byte") };
     let (field, tag, number): (_, &[u8], _) = match change {
         Change::Last(tag, Some(last)) => (LAST, tag, last),
@@ -113,97 +107,37 @@ impl Replay {
     }
 }
 
-/// The place of a pass that encodes all tags in steps. The tags may change between steps.
-#[derive(Debug, Default)]
-pub(crate) struct Cursor {
-    color: Color,
-    /// The color's last numbers are done.
-    is_in_trims: bool,
-    tag: Vec<u8>,
-    /// The entries before `tag` that were passed since [`Cursor::drop_passed`].
-    passed: usize,
-}
-
-impl Cursor {
-    /// Appends tags until `into` has `limit` bytes. Returns whether the pass is complete.
-    pub(crate) fn encode(&mut self, colors: &BTreeMap<Color, ColorTags>, limit: usize, into: &mut Vec<u8>) -> bool {
-        for (&color, tags) in colors.range(self.color..) {
-            if color != self.color {
-                *self = Self { color, ..Self::default() };
-            }
-            if !self.is_in_trims {
-                if !self.encode_table(&tags.lasts, None, limit, into) {
-                    return false;
-                }
-                *self = Self { color, is_in_trims: true, ..Self::default() };
-            }
-            if !self.encode_table(&tags.trims, tags.redundant_upto, limit, into) {
-                return false;
-            }
-            if let Some(upto) = tags.released {
-                put(into, color, Change::Released(upto));
-            }
-        }
-        true
-    }
-
-    fn encode_table(&mut self, table: &Table, above: Option<SeqNum>, limit: usize, into: &mut Vec<u8>) -> bool {
-        // Skipped entries count too, to bound the time.
-        let mut skipped = 0;
-        for (tag, number) in table.scan(&self.tag, SeqNum::MAX) {
-            if into.len() + skipped >= limit {
-                self.tag = tag.to_vec();
-                return false;
-            }
-            self.passed += 1;
-            if Some(number) <= above {
-                skipped += overhead(self.color);
-            } else if self.is_in_trims {
-                put(into, self.color, Change::TrimPoint(tag, number));
-            } else {
-                put(into, self.color, Change::Last(tag, Some(number)));
-            }
-        }
-        true
-    }
-
-    /// Frees the passed tags of a clone that only this cursor reads.
-    pub(crate) fn drop_passed(&mut self, colors: &mut BTreeMap<Color, ColorTags>) {
-        *colors = colors.split_off(&self.color);
-        if let Some(tags) = colors.get_mut(&self.color) {
-            let table = if self.is_in_trims { &mut tags.trims } else { &mut tags.lasts };
-            table.drop_first(std::mem::take(&mut self.passed));
-        }
-    }
-}
-
-/// Encoded changes that are not in the journal yet. A tag's last number is among them once, however often it changed.
+/// Encoded changes that are not in the journal yet. A last number that changes again is overwritten.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) bytes: Vec<u8>,
-    /// The offset in `bytes` of each last number that no later change affects.
-    offsets: BTreeMap<Color, TagMap<usize>>,
+    /// The offset in `bytes` of the latest change of each last number, by a hash of its color and tag.
+    offsets: FxHashMap<u64, usize>,
+    /// A dropped color follows the changes below this offset, so they must stay as they are.
+    fixed: usize,
 }
 
 impl Changes {
     pub(super) fn push(&mut self, color: Color, change: Change<'_>) {
-        if change == Change::ColorDropped {
-            self.offsets.remove(&color);
-        }
         put(&mut self.bytes, color, change);
+        if change == Change::ColorDropped {
+            self.fixed = self.bytes.len();
+        }
     }
 
     pub(super) fn push_last(&mut self, color: Color, tag: &Tag, last: Option<SeqNum>) {
-        let offsets = self.offsets.entry(color).or_default();
-        let id = offsets.find(tag);
-        if let (Some(last), Some(&at)) = (last, id.and_then(|id| offsets.get(id))) {
-            return self.bytes[at..at + 8].copy_from_slice(&last.to_raw().to_le_bytes());
-        }
+        let start = self.bytes.len();
         put(&mut self.bytes, color, Change::Last(tag.as_bytes(), last));
-        if last.is_some() {
-            offsets.insert(tag, self.bytes.len() - 8);
-        } else if let Some(id) = id {
-            offsets.remove(id);
+        let (earlier, change) = self.bytes.split_at_mut(start);
+        let offset = self.offsets.entry(FxBuildHasher.hash_one((color, tag))).or_insert(start);
+        // All but the number is equal if it is the same kind of change to the same tag.
+        let head = &change[..change.len() - size_of::<u64>()];
+        match earlier.get_mut(*offset..*offset + change.len()) {
+            Some(previous) if *offset >= self.fixed && previous.starts_with(head) => {
+                previous.copy_from_slice(change);
+                self.bytes.truncate(start);
+            }
+            _ => *offset = start,
         }
     }
 }

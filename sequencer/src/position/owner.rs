@@ -2,15 +2,16 @@
 //!
 //! It relies on the children's reports for where each color's earlier numbers end, and on its epoch being unused. It
 //! guarantees that each color's numbers are contiguous from 0 within the epoch, that each request gets one range, and
-//! that every answer carries the end of the color's earlier epoch, which shards write once. All of this is soft state,
-//! a few words for each color that has numbers.
+//! that every answer carries the reported end of the color's earlier epoch, which shards write once. The shard of a
+//! narrow color that was not reported knows that end itself. All of this is soft state, a few words for each color.
 //!
 //! A [successor](Color::is_successor) without earlier numbers does not start at 0, but above every number granted in
 //! this epoch. A position that a reader saved in a deleted color of the same name is therefore below all of its records
 //! (I17). To the shards, the skipped numbers look like a lost grant.
 
+use std::collections::BTreeMap;
+
 use flexlog_protocol::{Color, Epoch, SeqNum};
-use rustc_hash::FxHashMap;
 
 /// The least distance between the highest granted counter and a successor's first. Appends that race with a deletion
 /// may still be numbered in the deleted color.
@@ -30,7 +31,8 @@ pub(super) struct Owner {
     /// The most numbers of a color in this epoch. Once a color exceeds `threshold`, a new epoch is requested.
     limit: u32,
     threshold: u32,
-    colors: FxHashMap<Color, State>,
+    /// A hash table would stall the thread whenever it doubles.
+    colors: BTreeMap<Color, State>,
     /// The highest exclusive end of any grant in this epoch.
     highest: u32,
     /// The count of numbers granted, over all colors.
@@ -59,7 +61,7 @@ impl Owner {
         // Leaves enough numbers for the requests that arrive while the next epoch begins.
         let threshold = limit - limit / 64;
         let mut owner =
-            Self { epoch, limit, threshold, colors: FxHashMap::default(), highest: 0, granted: 0, is_full: false };
+            Self { epoch, limit, threshold, colors: BTreeMap::new(), highest: 0, granted: 0, is_full: false };
         owner.add(ends);
         owner
     }
@@ -69,6 +71,11 @@ impl Owner {
         for (color, end) in ends {
             self.colors.entry(color).or_insert(State { ends: (end > SeqNum::MIN).then_some(end), ..State::default() });
         }
+    }
+
+    /// Lets successors that have numbers of earlier epochs start at 0.
+    pub(super) fn continue_all(&mut self, colors: impl Iterator<Item = Color>) {
+        colors.for_each(|color| self.colors.entry(color).or_default().is_started = true);
     }
 
     pub(super) fn has(&self, color: Color) -> bool {
@@ -106,7 +113,7 @@ impl Owner {
         Numbers { first: SeqNum::new(self.epoch, next), ends }
     }
 
-    /// The number of colors that have numbers.
+    /// The number of counters.
     pub(super) fn colors(&self) -> usize {
         self.colors.len()
     }

@@ -2,10 +2,12 @@
 //!
 //! This file routes messages to the parts, each of which owns its state: [`Tokens`] counts the members' reports,
 //! [`Numbering`] turns complete tokens into entries, [`ShardLog`] commits them, and [`Tails`] answers tail queries.
-//! [`changes`] has the view changes, which affect all four, and [`commands`] the commands of backups and moves.
+//! [`changes`] has the view changes, which affect all four, [`commands`] the commands of backups and moves, and
+//! [`loading`] fetches the state of idle colors.
 
 mod changes;
 mod commands;
+mod loading;
 mod releases;
 mod removals;
 
@@ -22,6 +24,7 @@ use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, ReplicaId, SessionId
 use uuid::Uuid;
 
 use self::commands::Commands;
+use self::loading::Loading;
 use self::releases::Releases;
 use self::removals::Removals;
 use super::context::Context;
@@ -53,6 +56,7 @@ pub(super) struct Leading {
     /// Requests for sessions that wait for space in the log, each with its member's slot.
     openings: VecDeque<(usize, Uuid)>,
     commands: Commands,
+    loading: Loading,
     releases: Releases,
     removals: Removals,
     /// Whether [`Output::ClaimAgain`] was sent.
@@ -78,7 +82,8 @@ enum Stage {
 impl Leading {
     /// Sends each member its missing entries of the recovered log, and appends `NewView`.
     pub(super) fn new(cx: &mut Context, recovered: Recovered, early: EarlyMessages) -> Self {
-        let Recovered { last, acked, unreplicated, numbered, colors, sessions, staged, phases } = recovered;
+        let Recovered { last, acked, unreplicated, numbered, colors, has_all_colors, sessions, staged, phases } =
+            recovered;
         let slots = cx.views.in_order();
         let members = cx.views.members();
 
@@ -95,13 +100,13 @@ impl Leading {
                 cx.send(*slot, ToMember::Entries { entries, commit: log.commit() });
             }
         }
-        let stage = Stage::Recovering(log.append(Body::NewView(cx.views.view().clone())));
+        let new_view = log.append(Body::NewView(cx.views.view().clone()));
         let numbering = Numbering::new(colors, last);
         let tails = Tails::default();
         let notes = BTreeSet::new();
         let commands = Commands::new(phases);
         let mut leading = Self {
-            stage,
+            stage: Stage::Recovering(new_view),
             log,
             tokens,
             numbering,
@@ -109,6 +114,7 @@ impl Leading {
             notes,
             openings: VecDeque::new(),
             commands,
+            loading: Loading::new(has_all_colors, new_view),
             releases: Releases::default(),
             removals: Removals::new(),
             reclaim_requested: false,
@@ -166,7 +172,7 @@ impl Leading {
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
         let deadlines = [self.tokens.next_deadline(), self.commands.next_deadline(), self.releases.next_deadline()];
-        deadlines.into_iter().flatten().chain(self.tails.retry_at).min()
+        deadlines.into_iter().flatten().chain(self.tails.retry_at).chain(self.loading.retry_at).min()
     }
 
     pub(super) fn validate(&self, cx: &Context) -> Result<(), &'static str> {
@@ -206,6 +212,8 @@ impl Leading {
                 cx.commit_times.on_sent(cx.now, last.lsn);
             }
         }
+        self.ask_for_colors(cx);
+        self.evict_colors();
         // A stable mark follows the commit that covers this shard's part of it.
         if self.serves()
             && let Some(upto) = self.numbering.take_stable(|color| self.commands.is_live(color))
@@ -265,6 +273,7 @@ impl Leading {
         self.commands.on_tick(cx.now);
         self.end_overdue_delays(cx.now);
         self.tails.on_tick(cx.now);
+        self.loading.on_tick(cx.now);
         self.measure_lateness(cx);
         if cx.detector.take_due_check(cx.now) {
             self.check_progress(cx);
@@ -288,6 +297,7 @@ impl Leading {
     // ---- members ----
 
     pub(super) fn on_member(&mut self, cx: &mut Context, slot: usize, message: ToLeader) {
+        let Some(message) = self.defer_if_unloaded(slot, message) else { return };
         // A learner in the proposed view may be a member by now, and is treated as one.
         let is_learner = cx.views.learner() == Some(slot) && !cx.views.in_force().contains(slot);
         planted_bug!(LearnerRevivesColor => let is_learner =
@@ -350,6 +360,7 @@ impl Leading {
                 self.numbering.follow(color);
                 self.tails.rounds.push(Query { from: slot, id: ask, colors: [color] });
             }
+            ToLeader::Ends(ends) => self.on_ends(cx, slot, *ends),
             ToLeader::Confirmed { round } => {
                 cx.detector.note_confirmation(cx.now, slot);
                 let answers = self.tails.confirm(slot, round, cx.views.in_force());
@@ -366,6 +377,7 @@ impl Leading {
         if !reports.chunk_by(|one, next| one.color == next.color).all(|run| is_wanted(&run[0])) {
             reports.to_mut().retain(is_wanted);
         }
+        reports.chunk_by(|one, next| one.color == next.color).for_each(|run| _ = self.need(run[0].color));
         self.tokens.anchor = cx.active_anchor();
         let (complete, conflicts) = self.tokens.report(cx.now, slot, &reports, &mut cx.ignored);
         conflicts.into_iter().for_each(|token| cx.send(slot, ToMember::Conflict { token }));

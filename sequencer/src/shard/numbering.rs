@@ -5,11 +5,11 @@
 //! written, for its token or as a hole, that a narrow color's numbers have no gaps, and that the end of an epoch is
 //! written before the numbers of a later one (I6).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::peer::{ColorEnd, Range, Staged, ToParent};
 use flexlog_protocol::transfer::{Finish, Placement};
-use flexlog_protocol::{Assign, Body, Color, Epoch, Lsn, SeqNum, Token};
+use flexlog_protocol::{Assign, Body, Color, Epoch, Lsn, Position, SeqNum, Token, visit};
 use rustc_hash::FxHashMap;
 
 use super::log::ShardLog;
@@ -19,7 +19,11 @@ use crate::requests::Requests;
 
 #[derive(Debug)]
 pub(super) struct Numbering {
+    /// The colors that are [loaded](super::leading), with the narrow ones in the order of their loading.
     colors: FxHashMap<Color, ColorState>,
+    pub(super) by_age: VecDeque<Color>,
+    /// For each owner, the latest epoch of the other colors. Empty if the cluster's level allows no such colors.
+    summaries: BTreeMap<Position, Epoch>,
     pub(super) requests: Requests<Token>,
     /// The highest trim of each color that has no entry yet.
     trims: BTreeMap<Color, SeqNum>,
@@ -39,17 +43,64 @@ struct ColorState {
     inherited_upto: Lsn,
     /// The highest trim written in this incarnation.
     trimmed: Option<SeqNum>,
+    /// It was loaded without numbers, and nothing was requested since.
+    is_untouched: bool,
 }
 
 impl Numbering {
     pub(super) fn new(recovered: Vec<ColorEnd>, inherited_upto: Lsn) -> Self {
-        let state = |known| ColorState { inherited_upto, ..ColorState::new(known) };
-        let colors = recovered.into_iter().map(|known| (known.color, state(known))).collect();
-        Self { colors, requests: Requests::new(), trims: BTreeMap::new(), unsent_stable: BTreeMap::new() }
+        let (summaries, colors): (Vec<_>, Vec<_>) = recovered.into_iter().partition(|end| end.color.is_summary());
+        let mut numbering = Self {
+            colors: FxHashMap::default(),
+            by_age: VecDeque::new(),
+            summaries: summaries.iter().map(|summary| (summary.color.owner(), summary.latest())).collect(),
+            requests: Requests::new(),
+            trims: BTreeMap::new(),
+            unsent_stable: BTreeMap::new(),
+        };
+        colors.into_iter().for_each(|known| numbering.load(known.color, Some(known), inherited_upto));
+        numbering
     }
 
     fn color(&mut self, color: Color) -> &mut ColorState {
-        self.colors.entry(color).or_insert_with(|| ColorState::new(unnumbered(color)))
+        let state = self.colors.entry(color).or_insert_with(|| {
+            self.by_age.extend((!color.is_wide() && !self.summaries.is_empty()).then_some(color));
+            ColorState::new(unnumbered(color))
+        });
+        state.is_untouched = false;
+        state
+    }
+
+    pub(super) fn has(&self, color: Color) -> bool {
+        self.colors.contains_key(&color)
+    }
+
+    /// Adds a color, none of whose entries is above `inherited_upto`.
+    pub(super) fn load(&mut self, color: Color, known: Option<ColorEnd>, inherited_upto: Lsn) {
+        visit!(1);
+        let is_untouched = known.is_none();
+        let known = known.unwrap_or(unnumbered(color));
+        *self.color(color) = ColorState { inherited_upto, is_untouched, ..ColorState::new(known) };
+    }
+
+    /// Adds a color without numbers, if colors may be evicted.
+    pub(super) fn load_unnumbered(&mut self, color: Color) {
+        if !self.summaries.is_empty() {
+            self.load(color, None, Lsn(0));
+        }
+    }
+
+    /// Drops the state of a narrow color that nothing waits for.
+    pub(super) fn evict(&mut self, color: Color) {
+        if let Some(state) = self.colors.remove(&color) {
+            let latest = self.summaries.entry(color.owner()).or_default();
+            *latest = state.known.latest().max(*latest);
+        }
+    }
+
+    /// The colors of the requests and the unwritten trims.
+    pub(super) fn colors_in_use(&self) -> impl Iterator<Item = Color> {
+        self.requests.colors().chain(self.trims.keys().copied())
     }
 
     /// Queues complete tokens for the next request.
@@ -107,12 +158,14 @@ impl Numbering {
         state.write_hole(log, lost).or(state.end_entry.map(|(_, lsn)| lsn)).unwrap_or(state.inherited_upto)
     }
 
-    /// Each color's end, including all grants so far: the answer to a seal.
+    /// Each loaded color's end, including all grants so far, and summaries of the others: the answer to a seal.
     pub(super) fn ends(&self) -> Vec<ColorEnd> {
+        visit!(self.colors.len());
         let mut ends: Vec<_> = self.colors.values().map(|state| state.known.clone()).collect();
         for end in ends.iter_mut().filter(|end| !end.color.is_wide() && end.stable.epoch() <= end.end.epoch()) {
             end.stable = SeqNum::MIN;
         }
+        ends.extend(self.summaries.iter().map(|(owner, latest)| ColorEnd::summary(*owner, *latest)));
         ends.retain(|end| end.color.is_wide() || end.end.max(end.stable) > SeqNum::MIN);
         ends.sort_unstable_by_key(|end| end.color);
         ends
@@ -134,7 +187,7 @@ impl Numbering {
 
     /// Whether this leader knows of no request or entry for the color.
     pub(super) fn is_untouched(&self, color: Color) -> bool {
-        !self.colors.contains_key(&color)
+        self.colors.get(&color).is_none_or(|state| state.is_untouched)
     }
 
     /// Whether the epoch of a color's last number has its end in this log.
@@ -255,7 +308,7 @@ impl ColorState {
     fn new(known: ColorEnd) -> Self {
         // The recovered log is committed by the time that a seal is answered.
         let settled = known.own.last().map_or(known.end, Range::end);
-        Self { known, settled, end_entry: None, inherited_upto: Lsn(0), trimmed: None }
+        Self { known, settled, end_entry: None, inherited_upto: Lsn(0), trimmed: None, is_untouched: false }
     }
 
     /// The numbers below `next`, in its epoch, that are missing from this log: they were lost with a position or a
@@ -271,8 +324,11 @@ impl ColorState {
     }
 
     /// Writes the end of the epoch before `next`, unless this incarnation has: the owner repeats it in every answer.
+    /// It names no end of a narrow color that no report has listed.
     fn end_epoch(&mut self, log: &mut ShardLog, ends: Option<SeqNum>, next: Epoch) {
-        let ColorEnd { color, end: last, closed, .. } = self.known;
+        let ColorEnd { color, end: last, closed, stable, .. } = self.known;
+        let is_ended = closed && stable.epoch() >= next;
+        let ends = ends.or((!color.is_wide() && last > SeqNum::MIN && !is_ended).then_some(last));
         let is_written = last.epoch() >= next || self.end_entry.is_some_and(|(epoch, _)| epoch >= next);
         let Some(end) = ends.filter(|_| !is_written) else { return };
         // Numbers that an earlier leader was granted and reported count in the end, even if its entries were lost.
@@ -298,8 +354,9 @@ mod tests {
     #[test]
     fn a_tail_is_valid_only_after_the_recovered_entries_of_its_color() {
         let color = Color(1);
-        let known = ColorEnd { end: SeqNum::new(Epoch(2), 7), closed: true, ..unnumbered(color) };
+        let tail = SeqNum::first_of(Epoch(3));
+        let known = ColorEnd { end: SeqNum::new(Epoch(2), 7), closed: true, stable: tail, ..unnumbered(color) };
         let mut numbering = Numbering::new(vec![known], Lsn(9));
-        assert_eq!(numbering.advance_to(&mut ShardLog::default(), color, SeqNum::first_of(Epoch(3)), None), Lsn(9));
+        assert_eq!(numbering.advance_to(&mut ShardLog::default(), color, tail, None), Lsn(9));
     }
 }

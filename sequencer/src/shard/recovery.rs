@@ -107,8 +107,10 @@ pub(super) struct Recovered {
     pub(super) unreplicated: Vec<Arc<Entry>>,
     /// The reported runs at or below the minimum of `acked`.
     pub(super) numbered: Vec<Assign>,
-    /// The colors that have numbers, after applying the longest log.
+    /// The reported colors that have numbers, after applying the longest log, and the summaries of all reports.
     pub(super) colors: Vec<ColorEnd>,
+    /// Whether those are all colors.
+    pub(super) has_all_colors: bool,
     /// The open sessions after applying the longest log, and perhaps some unused ones: see [`sessions`].
     pub(super) sessions: Vec<SessionId>,
     /// Each member's staged appends that the longest log does not number.
@@ -145,7 +147,8 @@ pub(super) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Resu
     let min_acked = acked.iter().min().copied().unwrap_or_default();
     let (unreplicated, below): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.lsn > min_acked);
     let numbered = below.iter().flat_map(|entry| runs(entry)).copied().collect();
-    Ok(Recovered { last, acked, unreplicated, numbered, colors, sessions, staged, phases })
+    let has_all_colors = has_all_colors(&reports[longest]);
+    Ok(Recovered { last, acked, unreplicated, numbered, colors, has_all_colors, sessions, staged, phases })
 }
 
 /// The index of the member with the longest log, provided that every other log is a prefix of it and reaches the
@@ -221,6 +224,10 @@ fn check_view(view: &View, reports: &[SealReport]) -> Result<(), StopReason> {
     Ok(())
 }
 
+fn has_all_colors(report: &SealReport) -> bool {
+    !report.colors.iter().any(|end| end.color.is_summary() && end.stable > SeqNum::MIN)
+}
+
 /// Each color's end after applying `entries`, which lie above the commit of the longest log.
 fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases: &[PhaseChange]) -> Vec<ColorEnd> {
     let mut colors: BTreeMap<Color, ColorEnd> =
@@ -252,8 +259,12 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases
     }
     // Stable marks are sent separately from the log, so another member may know a higher one.
     let reported = reports.iter().flat_map(|report| &report.colors).filter(|end| !forgotten.contains(&end.color));
+    let is_whole = has_all_colors(&reports[longest]);
     for other in reported.filter(|end| end.color.is_wide() || end.stable > SeqNum::MIN) {
-        let known = colors.entry(other.color).or_insert(unnumbered(other.color));
+        // A color that is listed counts as loaded.
+        let is_left_out = !is_whole && !other.color.is_wide() && !colors.contains_key(&other.color);
+        let color = if is_left_out { Color::summary(other.color.owner()) } else { other.color };
+        let known = colors.entry(color).or_insert(unnumbered(color));
         known.stable = known.stable.max(other.stable);
     }
     for known in colors.values_mut() {

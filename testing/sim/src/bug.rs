@@ -243,6 +243,12 @@ pub enum Bug {
     StableOmitsRemovals,
     /// See [`ReplicaBug::TagTrimNotReported`].
     TagTrimNotReported,
+    /// See [`LeaderBug::EndLoadedTooEarly`].
+    EndLoadedTooEarly,
+    /// See [`ReplicaBug::ChangesBeginTooLate`].
+    ChangesBeginTooLate,
+    /// See [`ReplicaBug::ColorsStayActive`].
+    ColorsStayActive,
 }
 
 impl Bug {
@@ -269,6 +275,11 @@ impl Bug {
                 | Self::MoveKeepsRemoved
                 | Self::StableOmitsRemovals
         )
+    }
+
+    /// Whether its runs need colors that become idle.
+    pub(crate) fn needs_idle_colors(self) -> bool {
+        matches!(self, Self::EndLoadedTooEarly | Self::ChangesBeginTooLate | Self::ColorsStayActive)
     }
 
     /// Whether its runs need cloned applications.
@@ -367,6 +378,9 @@ impl Bug {
             Some(Self::PullsOvertake) => plant(Some(ReplicaBug::PullsOvertake)),
             Some(Self::DonorPinsNothing) => plant(Some(ReplicaBug::DonorPinsNothing)),
             Some(Self::TagTrimNotReported) => plant(Some(ReplicaBug::TagTrimNotReported)),
+            Some(Self::EndLoadedTooEarly) => plant(Some(LeaderBug::EndLoadedTooEarly)),
+            Some(Self::ChangesBeginTooLate) => plant(Some(ReplicaBug::ChangesBeginTooLate)),
+            Some(Self::ColorsStayActive) => plant(Some(ReplicaBug::ColorsStayActive)),
             _ => plant(bug.filter(|bug| *bug == Self::RestartForgetsCommit)),
         }
     }

@@ -9,6 +9,8 @@ use prost::encoding::{DecodeContext, decode_key, message, skip_field};
 
 /// The field with the last numbers of tags.
 const LASTS: u32 = 7;
+/// The field with blocks of them.
+const BLOCKS: u32 = 27;
 
 #[derive(Message)]
 struct Last {
@@ -22,7 +24,7 @@ struct Last {
 
 /// The same state, without a last number for any tag.
 pub(crate) fn without_lasts(state: &[u8]) -> Bytes {
-    without(LASTS, state)
+    without(BLOCKS, &without(LASTS, state))
 }
 
 /// The same state, without the holes of compacted colors.

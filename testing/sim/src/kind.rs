@@ -79,6 +79,10 @@ pub(crate) struct Kind {
     pub(crate) fast_path: bool,
     /// The leaders are of 0.1.3, from before the cluster was finalized, so members compare no times.
     pub(crate) is_upgrading: bool,
+    /// The event from which members leave idle colors out of their reports, checkpoints and snapshots.
+    pub(crate) omits_idle_from: u64,
+    /// Hardly any color stays active at a member, or loaded at a leader.
+    pub(crate) has_idle_colors: bool,
     /// The layout of `serve`: each shard has three replicas and its own leaf, whose candidates share their processes.
     pub(crate) is_serve: bool,
     /// Most of the cores' limits are tiny.
@@ -175,6 +179,12 @@ impl Kind {
         Self {
             fast_path,
             is_upgrading: !needs_clones && !is_default && of("upgrade").one_in(2),
+            omits_idle_from: if needs(Bug::needs_idle_colors) {
+                0
+            } else {
+                of("level").pick(&[0, 0, 0, 0, 1500, u64::MAX])
+            },
+            has_idle_colors: needs(Bug::needs_idle_colors) || config.bug.is_none() && !of("idle colors").one_in(3),
             is_serve,
             tiny_limits: config.bug.is_none() && of("tiny limits").one_in(2),
             keeps_window: transfers || !is_free,

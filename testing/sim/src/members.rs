@@ -5,12 +5,14 @@ use std::mem;
 use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure};
 use flexlog_protocol::fast_path::Notice;
+use flexlog_protocol::journal::IDLE_COLORS_LEVEL;
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Body, Incarnation, mark};
 use flexlog_replica::{ConnId, Input};
 
 use crate::bug::Bug;
 use crate::history::identity;
+use crate::invariants::i27_idle_colors_cost_nothing::counted;
 use crate::invariants::{
     Checked, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
     i09_old_incarnations as i09, i12_bounds, i18_space_is_reclaimed as i18, i26_removed_stays_gone as i26, liveness,
@@ -130,7 +132,7 @@ impl World {
         }
         member.engine.search_on();
         if member.engine.queued().is_empty() {
-            member.engine.idle(self.now);
+            counted(|| member.engine.idle(self.now));
         }
         let said = self.collect(at)?;
         self.pass_on(at, said)?;
@@ -171,7 +173,7 @@ impl World {
 
     fn step_member(&mut self, at: usize, input: Input) -> Checked<Said> {
         if let Some(member) = self.machines[at].up_mut() {
-            member.engine.step(self.now, Message::Member(0, input));
+            counted(|| member.engine.step(self.now, Message::Member(0, input)));
         }
         self.collect(at)
     }
@@ -201,6 +203,9 @@ impl World {
             return Ok(());
         }
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
+        if self.history.event >= self.kind.omits_idle_from {
+            member.engine.members_mut()[0].set_level(IDLE_COLORS_LEVEL);
+        }
         let leader = of.leader;
         let heeded = if matches!(of.message, ToMember::Seal) {
             let news = member.sealing.is_none_or(|newest| newest.epoch < leader.epoch);
@@ -352,7 +357,7 @@ impl World {
             }
         }
         if let (Some(upto), Some(member)) = (too_early, self.machines[at].up_mut()) {
-            member.engine.step(self.now, Message::Member(0, Input::Durable { upto }));
+            counted(|| member.engine.step(self.now, Message::Member(0, Input::Durable { upto })));
         }
         Ok(())
     }
@@ -508,6 +513,7 @@ impl World {
             | ToLeader::Release(_)
             | ToLeader::Remove { .. }
             | ToLeader::Confirmed { .. }
+            | ToLeader::Ends(_)
             | ToLeader::Learning => {}
         }
         Ok(())

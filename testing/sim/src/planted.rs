@@ -8,7 +8,7 @@ use flexlog_protocol::media::{LogStore, Query, Room};
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::refill::RefillStore;
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
-use flexlog_protocol::{Body, Note, Record, SeqNum};
+use flexlog_protocol::{Body, Color, Note, Record, SeqNum};
 use flexlog_replica::{ConnId, CopyPurpose, Input};
 
 use crate::bug::Bug;
@@ -143,7 +143,8 @@ impl World {
         let is_planted = self.is_bug(Bug::TrimsNotDeferred);
         let Some(member) = self.machines[at].up_mut().filter(|_| is_planted) else { return };
         let replica = member.replica();
-        let trims: Vec<_> = replica.colors().filter_map(|color| Some((color, replica.trim_point(color)?))).collect();
+        let trims: Vec<_> =
+            replica.colors_from(Color(0)).filter_map(|color| Some((color, replica.trim_point(color)?))).collect();
         trims.into_iter().for_each(|(color, upto)| member.observed_mut().store.trim(color, upto));
     }
 

@@ -20,6 +20,8 @@ const MAX_REPLAYED: u16 = 64;
 struct Probes {
     /// The source of the limits, if they are tiny.
     chooser: Option<Chooser>,
+    /// The source of the limits on active colors, if they are tiny.
+    idle_chooser: Option<Chooser>,
     keeps_window: bool,
     has_capacities: bool,
     limits: Vec<(&'static str, Option<u16>)>,
@@ -49,6 +51,16 @@ impl Probes {
     }
 
     fn draw(&self, name: &str) -> Option<u16> {
+        let idle_limits: &[u16] = match name {
+            "MAX_ACTIVE" => &[0, 0, 1, 2],
+            "MAX_LOADED" => &[1, 1, 2, 3],
+            "MAX_AREA_COLORS" | "MAX_AREA_TAGS" => &[2, 4, u16::MAX, u16::MAX],
+            "RECENT_CHUNKS" => &[2, 12, 24],
+            _ => &[],
+        };
+        if !idle_limits.is_empty() {
+            return Some(self.idle_chooser.as_ref()?.stream(name).pick(idle_limits));
+        }
         let mut chooser = self.chooser.as_ref()?.stream(name);
         let value = match name {
             // One tiny limit may keep a run from reaching another.
@@ -64,8 +76,9 @@ impl Probes {
 
 /// Begins to observe a run on this thread.
 pub(crate) fn attach(chooser: &Chooser, kind: &Kind) {
-    let chooser = kind.tiny_limits.then(|| chooser.stream("limits"));
-    PROBES.set(Probes { chooser, keeps_window: kind.keeps_window, ..Probes::default() });
+    let [chooser, idle_chooser] =
+        [kind.tiny_limits, kind.has_idle_colors].map(|is_tiny| is_tiny.then(|| chooser.stream("limits")));
+    PROBES.set(Probes { chooser, idle_chooser, keeps_window: kind.keeps_window, ..Probes::default() });
     probes::attach(Some(Observer {
         on_mark: |name| PROBES.with_borrow_mut(|probes| probes.reached.push(name)),
         limit: |name| PROBES.with_borrow_mut(|probes| probes.limit(name)),
@@ -80,7 +93,12 @@ pub(crate) fn restore_capacities() {
 
 /// Has members forget each session when it closes.
 pub(crate) fn forget_closed_sessions() {
-    PROBES.with_borrow_mut(|probes| probes.limits.insert(0, ("MAX_CLOSED", Some(0))));
+    set_limit("MAX_CLOSED", 0);
+}
+
+/// Replaces the limit that is written as `name`.
+pub(crate) fn set_limit(name: &'static str, value: u16) {
+    PROBES.with_borrow_mut(|probes| probes.limits.insert(0, (name, Some(value))));
 }
 
 /// Takes one of the marks that were reached and not taken yet.

@@ -9,6 +9,7 @@ use flexlog_protocol::{Color, Epoch, SeqNum};
 use flexlog_sequencer::{Input, Sequencer, ShardLeader, position as tree};
 
 use crate::bug::Bug;
+use crate::invariants::i27_idle_colors_cost_nothing::counted;
 use crate::invariants::{Checked, i01_one_number_one_record as i01, i09_old_incarnations as i09, liveness};
 use crate::net::{Packet, Stream};
 use crate::shape::{place_of, shard_id, shard_of};
@@ -48,7 +49,7 @@ impl World {
             Message::Leader(shard, Input::Present(_))
                 if self.is_bug(Bug::RecalledReplicaNotAnnounced)
                     && self.engine(at).leader(shard).is_some_and(ShardLeader::lacks_members) => {}
-            message => self.engine_mut(at).step(now, message),
+            message => counted(|| self.engine_mut(at).step(now, message)),
         }
         Ok(())
     }
@@ -100,7 +101,7 @@ impl World {
             return self.idle(member);
         }
         let now = self.now;
-        self.at_position(at, |engine| engine.idle(now))?;
+        self.at_position(at, |engine| counted(|| engine.idle(now)))?;
         self.sequencers[at].is_stirred = false;
         Ok(())
     }
@@ -119,7 +120,7 @@ impl World {
         let now = self.now;
         let engine = self.engine_mut(at);
         engine.remote(message);
-        engine.next_message().into_iter().for_each(|message| engine.step(now, message));
+        engine.next_message().into_iter().for_each(|message| counted(|| engine.step(now, message)));
         i09::unchanged("a position", &before, &state(self))
     }
 
@@ -164,7 +165,7 @@ impl World {
     pub(crate) fn deliver_to_sequencer(&mut self, at: usize, shard: usize, mut message: ToParent) -> Checked {
         self.hide_later_epochs(self.sequencers[at].incarnation.epoch, &mut message);
         let (now, input) = (self.now, tree::Input::Shard { from: shard_id(shard), message });
-        self.at_sequencer(at, |engine| engine.step(now, Message::Sequencer(input)))
+        self.at_sequencer(at, |engine| counted(|| engine.step(now, Message::Sequencer(input))))
     }
 
     pub(crate) fn deliver_from_sequencer(&mut self, at: usize, shard: usize, mut message: FromParent) -> Checked {
@@ -174,7 +175,9 @@ impl World {
             *end = SeqNum::new(end.epoch(), end.counter().saturating_sub(1));
         }
         let now = self.now;
-        self.at_position(at, |engine| engine.step(now, Message::Leader(shard_id(shard), Input::Parent(message))))
+        self.at_position(at, |engine| {
+            counted(|| engine.step(now, Message::Leader(shard_id(shard), Input::Parent(message))))
+        })
     }
 
     /// Gives a sequencer an input, and flushes it at once or later.
@@ -188,7 +191,7 @@ impl World {
         if let ToParent::Sealed { colors, .. } = message
             && self.is_bug(Bug::BelievesOlderMetadata)
         {
-            colors.retain(|end| end.end.epoch() < epoch);
+            colors.retain(|end| end.latest() < epoch);
         }
     }
 

@@ -135,6 +135,8 @@ pub(crate) struct World {
     options: Vec<(Action, u64)>,
     /// The actions that a scenario's script blocks.
     pub(crate) held: Vec<Held>,
+    /// The most entries of colors and tags that an action may visit, while a script checks that.
+    pub(crate) max_visits: Option<usize>,
     /// How often a learner was refused by chance. That goes on after the other faults have ended.
     pub(crate) refused_learners: u64,
 }
@@ -238,6 +240,7 @@ impl World {
             lines: VecDeque::new(),
             options: Vec::new(),
             held: Vec::new(),
+            max_visits: None,
             refused_learners: 0,
         }
     }
@@ -489,6 +492,7 @@ impl World {
         for machine in self.machines.iter_mut().filter(|machine| machine.up().is_some()) {
             machine.commit_file.sync_if_due(self.now);
         }
+        crate::invariants::i27_idle_colors_cost_nothing::visits_at_most(self.max_visits, action)?;
         self.follow_marks(action);
         if std::mem::take(&mut self.power_fails) {
             self.power_cut();

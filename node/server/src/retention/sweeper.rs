@@ -11,8 +11,9 @@
 //! A released key must not hold a record whose other tags are trimmed. So in a color with trimmed tags,
 //! [`EXPIRED_KEYS_TAG`] is trimmed up to a number below which no key has a slot.
 //!
-//! It has no persistent state: after a restart it scans each color with keys once, and then whenever its trim point has
-//! moved or its tags may have expired. Colors take turns. Ages come from the time index, which errs towards keeping.
+//! It has no persistent state: after a restart it scans each color with keys once, and then whenever it is trimmed. Those
+//! whose keys may expire are scanned in turns, a bounded number each second unless that frees keys.
+//! Ages come from the time index, which errs towards keeping.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -24,7 +25,7 @@ use flexlog_protocol::quota::{
     EXPIRED_KEYS_TAG, INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX,
 };
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag};
+use flexlog_protocol::{Color, Note, SeqNum, Tag};
 use flexlog_replica::Replica;
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -37,13 +38,16 @@ const ID: RequestId = RequestId::MAX;
 const MAX_TAGS: usize = MAX_RELEASED_TAGS;
 const MAX_COLORS: usize = 256;
 const MAX_RELEASES: usize = 16;
+/// The most colors that one turn looks at, and the most of them that it scans.
+const MAX_LOOKS: usize = 8192;
+const MAX_SCANS: usize = 1024;
 /// Slots are short from this use on. It is below the level at which `status` warns and shares apply.
 const SHORT_PERCENT: usize = 25;
 /// The default of Kafka's `producer.id.expiration.ms`, in seconds.
 const PRODUCER_IDLE_SECS: u64 = 86_400;
 /// How long a producer's state outlasts its last batch, in seconds. Clients retry for two to five minutes by default.
 const PRODUCER_RETRY_SECS: u64 = 900;
-/// All colors with keys or producers are scanned in one of this many plans.
+/// A pass over all colors with keys or producers begins in one of this many plans.
 const SCAN_ALL_EVERY: u64 = 600;
 /// The cluster's level from which all members know [`EXPIRED_KEYS_TAG`].
 const EXPIRED_KEYS_LEVEL: u32 = 5;
@@ -61,13 +65,13 @@ enum Reason {
 
 impl Reason {
     /// Up to `limit` tags that it applies to. `idle` lists the tags without a number above `upto`, from a given one on.
-    fn select<'a, I>(self, idle: impl Fn(&'static str) -> I, upto: SeqNum, limit: usize) -> Vec<Tag>
+    fn select<I>(self, idle: impl Fn(&'static str) -> I, upto: SeqNum, limit: usize) -> Vec<Tag>
     where
-        I: Iterator<Item = (&'a [u8], SeqNum)>,
+        I: Iterator<Item = (Vec<u8>, SeqNum)>,
     {
         let under =
             |from, prefix: &'static str| idle(from).take_while(move |(tag, _)| tag.starts_with(prefix.as_bytes()));
-        let before = under(KEY_PREFIX, KEY_PREFIX).take_while(|(tag, _)| *tag < PRODUCER_PREFIX.as_bytes());
+        let before = under(KEY_PREFIX, KEY_PREFIX).take_while(|(tag, _)| tag[..] < *PRODUCER_PREFIX.as_bytes());
         let keys = before.chain(under(AFTER_PRODUCERS, KEY_PREFIX));
         let found: Vec<_> = match self {
             Self::Trimmed => {
@@ -79,19 +83,21 @@ impl Reason {
             Self::ExpiredKey => keys.take(limit).collect(),
             Self::TrimmedProducer | Self::IdleProducer => under(PRODUCER_PREFIX, PRODUCER_PREFIX).take(limit).collect(),
         };
-        found.into_iter().flat_map(|(tag, _)| Tag::new(tag.to_vec())).collect()
+        found.into_iter().flat_map(|(tag, _)| Tag::new(tag)).collect()
     }
 }
 
 /// The progress of the scans for spent keys.
 #[derive(Debug, Default)]
 pub(crate) struct Sweeper {
-    /// Each color's trim point when its last scan was planned.
-    planned: FxHashMap<Color, SeqNum>,
-    /// The commit index of the last plan, unless that may have left a color out.
-    planned_at: Option<Lsn>,
-    /// The colors that may have tags to free.
+    /// The colors that may have tags to free, in order and as a set.
     scans: VecDeque<Color>,
+    queued: FxHashSet<Color>,
+    /// The next color of the pass over those whose keys may expire, and of the pass over all if one is running.
+    next_expiring: Color,
+    next_of_all: Option<Color>,
+    /// Whether a scan has found tags since the last turn.
+    has_found: bool,
     /// The colors' key lifetimes, in seconds.
     pub(crate) lifetimes: FxHashMap<Color, NonZeroU64>,
     pub(crate) compacted: FxHashSet<Color>,
@@ -115,9 +121,8 @@ impl Sweeper {
         };
     }
 
-    /// Plans a scan of each color that was trimmed since its last one, or whose tags expire. `member` is `None` if
-    /// another server sweeps.
-    pub(crate) fn plan(&mut self, member: Option<&Replica>) {
+    /// Plans a scan of the colors that were `trimmed`, and takes a turn. `member` is `None` if another server sweeps.
+    pub(crate) fn plan(&mut self, member: Option<&Replica>, trimmed: FxHashSet<Color>) {
         let Some(member) = member else {
             *self = Self {
                 unanswered: self.unanswered,
@@ -127,38 +132,44 @@ impl Sweeper {
             };
             return;
         };
-        let open = member.keyed_colors().filter(|color| member.phase(*color) == Phase::Open);
-        self.plan_at(member.commit(), open.map(|color| (color, member.trim_point(color))));
-
+        trimmed.into_iter().filter(|color| member.has_had_keys(*color)).for_each(|color| self.queue(color));
         self.is_short = member.tag_fill_percent() >= SHORT_PERCENT;
-        let mut expiring = FxHashSet::default();
-        if self.is_short || self.plans.is_multiple_of(SCAN_ALL_EVERY) {
-            expiring.extend(member.keyed_colors().chain(self.compacted.iter().copied()));
+        if self.plans.is_multiple_of(SCAN_ALL_EVERY) {
+            self.next_of_all.get_or_insert_default();
         }
-        expiring.extend(self.lifetimes.keys().copied());
         self.plans += 1;
-        for color in &self.scans {
-            expiring.remove(color);
-        }
-        self.scans.extend(expiring.into_iter().filter(|color| member.tag_slots_of(*color) > 0));
+        self.take_turn(member);
     }
 
-    fn plan_at(&mut self, commit: Lsn, trim_points: impl Iterator<Item = (Color, Option<SeqNum>)>) {
-        // Trim points and phases change only when an entry commits.
-        if self.planned_at == Some(commit) {
-            return;
+    fn queue(&mut self, color: Color) {
+        self.scans.extend(self.queued.insert(color).then_some(color));
+    }
+
+    /// Queues the next colors of both passes.
+    fn take_turn(&mut self, member: &Replica) {
+        self.has_found = false;
+        if let Some(from) = self.next_of_all {
+            self.next_of_all = self.queue_some(member.key_history(from));
         }
-        self.planned_at = self.is_idle().then_some(commit);
-        let before = mem::take(&mut self.planned);
-        let scanning: FxHashSet<Color> = self.scans.iter().copied().collect();
-        for (color, trim_point) in trim_points {
-            let mut planned = before.get(&color).copied();
-            if planned != trim_point && !scanning.contains(&color) {
-                planned = trim_point;
-                self.scans.push_back(color);
+        if self.is_short || !self.lifetimes.is_empty() {
+            let expires = |color| (color, self.is_short || self.lifetimes.contains_key(&color));
+            let colors = Vec::from_iter(member.keyed_colors(self.next_expiring).take(MAX_LOOKS + 1).map(expires));
+            self.next_expiring = self.queue_some(colors.into_iter()).unwrap_or_default();
+        }
+    }
+
+    /// Queues the first colors that are due. Returns the color at which it has stopped.
+    fn queue_some(&mut self, colors: impl Iterator<Item = (Color, bool)>) -> Option<Color> {
+        let most = (self.scans.len() + MAX_SCANS).min(4 * MAX_SCANS);
+        for (looks, (color, is_due)) in colors.enumerate() {
+            if looks == MAX_LOOKS || self.scans.len() >= most {
+                return Some(color);
             }
-            self.planned.extend(planned.map(|point| (color, point)));
+            if is_due {
+                self.queue(color);
+            }
         }
+        None
     }
 
     /// The age in seconds at which tags of `color` are released for this reason, if they are.
@@ -194,9 +205,8 @@ impl Sweeper {
         let mut selected = 0;
         let mut releases = 0;
         for _ in 0..self.scans.len().min(MAX_COLORS) {
-            let Some(color) = self.scans.pop_front().filter(|color| member.phase(*color) == Phase::Open) else {
-                continue;
-            };
+            let color = self.scans.pop_front().inspect(|color| _ = self.queued.remove(color));
+            let Some(color) = color.filter(|color| member.phase(*color) == Phase::Open) else { continue };
             let select = |reason: Reason, upto, limit| {
                 reason.select(|from| member.idle_tags(color, from.as_bytes(), upto), upto, limit)
             };
@@ -224,7 +234,8 @@ impl Sweeper {
                     releases += 1;
                 }
                 // A scan ends when it finds nothing.
-                self.scans.push_back(color);
+                self.queue(color);
+                self.has_found = true;
                 break;
             }
             if selected == selected_before {
@@ -238,6 +249,9 @@ impl Sweeper {
                 break;
             }
         }
+        if self.has_found && self.is_idle() {
+            self.take_turn(member);
+        }
         self.unanswered = requests.len();
         for request in requests {
             engine.request(OWN, request);
@@ -250,8 +264,7 @@ impl Sweeper {
             Answer::Noted { id: ID, .. } => {}
             Answer::Failed { id: ID, why, .. } => {
                 logging::debug!(%why, "cannot free an idempotency key now; will retry");
-                self.planned.clear();
-                self.planned_at = None;
+                self.next_of_all.get_or_insert_default();
             }
             other => return Some(other),
         }
@@ -264,13 +277,6 @@ impl Sweeper {
 mod tests {
     use super::*;
 
-    /// Plans for `count` colors that are trimmed up to the commit index, and returns how many were visited.
-    fn plan(sweeper: &mut Sweeper, commit: u64, count: usize) -> usize {
-        let mut points = (0..count).map(|color| (Color(color as u64), Some(SeqNum::from_raw(commit))));
-        sweeper.plan_at(Lsn(commit), &mut points);
-        count - points.len()
-    }
-
     #[test]
     fn each_reason_selects_its_own_tags_without_visiting_the_others() {
         for producers in [100, 1000] {
@@ -282,7 +288,7 @@ mod tests {
             let visited = std::cell::Cell::new(0);
             let idle = |from: &'static str| {
                 let rest = all.iter().skip_while(move |tag| tag.as_str() < from);
-                rest.map(|tag| (tag.as_bytes(), SeqNum::MIN)).inspect(|_| visited.set(visited.get() + 1))
+                rest.map(|tag| (tag.clone().into_bytes(), SeqNum::MIN)).inspect(|_| visited.set(visited.get() + 1))
             };
             let select = |reason: Reason| {
                 let tags = reason.select(idle, SeqNum::MIN, 4);
@@ -307,16 +313,16 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_shard_visits_no_color_and_misses_no_trim() {
-        for count in [100, 1000] {
-            let mut sweeper = Sweeper::default();
-            assert_eq!([1, 1, 2].map(|commit| plan(&mut sweeper, commit, count)), [count, 0, count]);
-            // The second trim came during the scans, so they are repeated when they have ended.
-            for expected in [count, 0] {
-                sweeper.scans.clear();
-                assert_eq!(plan(&mut sweeper, 2, count), expected);
-                assert_eq!(sweeper.scans.len(), expected);
+    fn a_turn_is_bounded_and_the_turns_reach_every_color_once() {
+        for (count, every) in [(3000, 1), (30_000, 1), (30_000, 50)] {
+            let (mut sweeper, mut scanned, mut next) = (Sweeper::default(), Vec::new(), Some(Color(0)));
+            while let Some(Color(from)) = next {
+                let mut colors = (from..count).map(|color| (Color(color), color % every == 0));
+                next = sweeper.queue_some(&mut colors);
+                assert!((count - from) as usize - colors.count() <= MAX_LOOKS + 1 && sweeper.scans.len() <= MAX_SCANS);
+                scanned.extend(sweeper.scans.drain(..));
             }
+            assert!(scanned.into_iter().eq((0..count).step_by(every as usize).map(Color)));
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 #[cfg(feature = "kafka")]
 use flexlog_kafka::metrics::{transactional_id, transactional_ids_warning};
-use flexlog_protocol::transaction::{HOLD_PREFIX, producer_of_hold};
+use flexlog_protocol::transaction::producer_of_hold;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, SeqNum};
 
@@ -17,8 +17,6 @@ use super::driver::{Driver, ticks};
 use crate::metrics::Report;
 
 const SCAN_EVERY: Duration = Duration::from_secs(2);
-/// The most colors with tags that one step looks at.
-const COLORS_AT_ONCE: usize = 32_768;
 /// The age from which the status names a transaction. Kafka's clients time out after a minute by default.
 const OLD_AFTER: Duration = Duration::from_secs(60);
 
@@ -63,23 +61,12 @@ pub(super) async fn scan(driver: Rc<Driver>, catalog: Rc<Catalog>, report: Arc<R
     // By color and number: the producer, and when the hold was first seen.
     let mut known: BTreeMap<(Color, SeqNum), (i64, Instant)> = BTreeMap::new();
     loop {
+        due.tick().await;
         let mut found = BTreeMap::new();
-        let mut next = Some(Color(0));
-        while let Some(from) = next.take() {
-            due.tick().await;
-            let engine = driver.engine();
-            let Some(member) = engine.current_member() else { break };
-            let mut colors = member.lowest_tags(from, HOLD_PREFIX);
-            for (color, hold) in colors.by_ref().take(COLORS_AT_ONCE) {
-                if hold.is_none() || member.phase(color) != Phase::Open {
-                    continue;
-                }
-                let tags = member.idle_tags(color, HOLD_PREFIX.as_bytes(), SeqNum::MAX);
-                for (tag, number) in tags.take_while(|(tag, _)| tag.starts_with(HOLD_PREFIX.as_bytes())) {
-                    found.extend(producer_of_hold(tag).map(|id| ((color, number), (id, Instant::now()))));
-                }
+        if let Some(member) = driver.engine().current_member() {
+            for (color, tag, number) in member.holds().filter(|(color, ..)| member.phase(*color) == Phase::Open) {
+                found.extend(producer_of_hold(tag.as_bytes()).map(|id| ((color, number), (id, Instant::now()))));
             }
-            next = colors.next().map(|(color, _)| color);
         }
         let (mut lasting, mut names) = (Vec::new(), BTreeMap::new());
         for (key, hold) in &mut found {

@@ -134,8 +134,10 @@ impl RetentionTask {
                 _ = checks.tick() => self.enforce(|enforcer, engine| {
                     enforcer.check_active(engine);
                     let tree = self.catalog.tree();
-                    enforcer.sweeper.plan(first_member(engine, &self.mode, &tree));
+                    let trimmed = engine.growth_mut().take_trimmed();
+                    enforcer.sweeper.plan(first_member(engine, &self.mode, &tree), trimmed);
                     enforcer.sweeper.level = tree.level();
+                    engine.members_mut().iter_mut().for_each(|member| member.set_level(tree.level()));
                 }),
                 _ = sweeps.tick(), if !is_swept => self.enforce(Enforcer::sweep),
                 _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),

@@ -285,7 +285,7 @@ fn position(report: &Report, info: &PositionInfo) -> String {
         words.push_str(&format!(", held by {}", short_name(report, holder, &address)));
     }
     if status.epoch.0 > 0 {
-        let colors = count(status.colors, "color");
+        let colors = count(status.colors, "active color");
         words.push_str(&format!("; {colors}, {} granted{}", status.granted, per_second(rate)));
     }
     if status.under_way > 0 {

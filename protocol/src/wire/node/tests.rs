@@ -144,6 +144,7 @@ fn stables() -> impl Strategy<Value = Vec<(Color, SeqNum)>> {
 fn to_member() -> impl Strategy<Value = ToMember> {
     prop_oneof![
         Just(ToMember::Seal),
+        vec(color(), 0..5).prop_map(ToMember::AskEnds),
         (entries(), place()).prop_map(|(entries, commit)| ToMember::Entries { entries, commit }),
         (token(), any::<u32>()).prop_map(|(token, from)| ToMember::Complete { token, from: ReplicaId(from) }),
         any::<u64>().prop_map(|round| ToMember::Confirm { round }),
@@ -167,6 +168,10 @@ fn to_leader() -> impl Strategy<Value = ToLeader> {
         (any::<u64>(), color()).prop_map(|(ask, color)| ToLeader::TailAsk { ask, color }),
         any::<u64>().prop_map(|round| ToLeader::Confirmed { round }),
         Just(ToLeader::Learning),
+        (place(), vec(color(), 0..5), vec(color_end(), 0..4)).prop_map(|(commit, asked, colors)| {
+            let phases = asked.iter().copied().map(crate::transfer::PhaseChange::forget).collect();
+            ToLeader::Ends(Box::new(Ends { commit, asked, colors, phases }))
+        }),
         place().prop_map(|upto| ToLeader::Learned { upto }),
     ]
 }
@@ -188,6 +193,7 @@ fn peer() -> impl Strategy<Value = PeerMessage> {
         token().prop_map(|token| PeerMessage::Pull { token }),
         append().prop_map(|append| PeerMessage::Pulled(Arc::new(append))),
         token().prop_map(|token| PeerMessage::NotHere { token }),
+        (any::<u64>(), place()).prop_map(|(copy, commit)| PeerMessage::HasState { copy, commit }),
         (any::<u64>(), place(), vec(1u32..9, 0..5)).prop_map(|(copy, behind, steps)| {
             let runs = steps.iter().scan(0, |sum, step| {
                 *sum += step;
@@ -226,6 +232,7 @@ fn up() -> impl Strategy<Value = ToParent> {
         (any::<u64>(), color(), 1..=u32::MAX).prop_map(|(batch, color, count)| ToParent::Order { batch, color, count }),
         (any::<u64>(), vec(color(), 0..5)).prop_map(|(round, colors)| ToParent::Tails { round, colors }),
         stables().prop_map(ToParent::Settle),
+        vec(color(), 0..5).prop_map(ToParent::Continue),
     ]
 }
 

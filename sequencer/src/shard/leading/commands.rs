@@ -21,7 +21,7 @@ const MAX_COMMANDS: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Commands {
-    /// Each color's phase as of the last entry, with the LSN of the change (0 if it was recovered). A forgotten color
+    /// Each loaded color's phase as of the last entry, with the LSN of the change (0 if it was recovered). A forgotten color
     /// stays dropped until the next leader, which follows each batch of forgotten colors: members report its appends
     /// until they learn of the commit.
     phases: BTreeMap<Color, (PhaseChange, Lsn)>,
@@ -29,7 +29,7 @@ pub(super) struct Commands {
     waiting: Vec<(usize, Command)>,
     /// Complete appends to colors that are being imported, in the order of their release.
     imports: Vec<Staged>,
-    /// Complete appends to closed colors, which may reopen, and to colors that a release delays.
+    /// Complete appends to closed colors, which may reopen, and to colors that a release delays or that are not loaded.
     parked: Vec<Staged>,
     placements: FxHashMap<Token, (Color, Placement)>,
     /// The id of the snapshot that the shard is held for, and the hold's deadline.
@@ -44,8 +44,26 @@ enum Verdict {
 
 impl Commands {
     pub(super) fn new(recovered: Vec<PhaseChange>) -> Self {
-        let phases = recovered.into_iter().map(|change| (change.color, (change, Lsn(0)))).collect();
-        Self { phases, ..Self::default() }
+        let mut commands = Self::default();
+        recovered.into_iter().for_each(|change| commands.load(change));
+        commands
+    }
+
+    pub(super) fn has(&self, color: Color) -> bool {
+        self.phases.contains_key(&color)
+    }
+
+    pub(super) fn load(&mut self, change: PhaseChange) {
+        self.phases.insert(change.color, (change, Lsn(0)));
+    }
+
+    pub(super) fn evict(&mut self, color: Color) {
+        self.phases.remove(&color);
+    }
+
+    /// The colors of the unwritten commands.
+    pub(super) fn colors_in_use(&self) -> impl Iterator<Item = Color> {
+        self.waiting.iter().filter_map(|(_, command)| command.color())
     }
 
     pub(super) fn phase(&self, color: Color) -> Phase {
@@ -103,8 +121,9 @@ impl Leading {
     /// Queues complete tokens for numbering, by their owner or by their placements.
     pub(super) fn enqueue(&mut self, complete: &[Staged]) {
         for run in complete.chunk_by(|one, next| one.color == next.color) {
+            let is_loaded = self.need(run[0].color);
             match self.commands.phase(run[0].color) {
-                Phase::Open if self.releases.delays(run[0].color) => self.commands.parked.extend(run),
+                Phase::Open if !is_loaded || self.releases.delays(run[0].color) => self.commands.parked.extend(run),
                 Phase::Open | Phase::Closing => self.numbering.enqueue(run),
                 Phase::Importing => self.commands.imports.extend(run),
                 // Appends to a closed color can only come from a replica that was outside the view.

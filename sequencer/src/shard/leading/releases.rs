@@ -33,6 +33,11 @@ impl Releases {
         }
     }
 
+    /// The colors of the unanswered releases.
+    pub(super) fn colors_in_use(&self) -> impl Iterator<Item = Color> {
+        self.waiting.iter().map(|(_, release)| release.color)
+    }
+
     pub(super) fn delays(&self, color: Color) -> bool {
         self.delayed.contains_key(&color)
     }

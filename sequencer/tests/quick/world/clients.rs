@@ -221,6 +221,7 @@ impl World {
             }
             ToMember::Seal
             | ToMember::CompareTimes
+            | ToMember::AskEnds(_)
             | ToMember::Notice(_)
             | ToMember::ReleaseOutcome { .. }
             | ToMember::Conflict { .. }

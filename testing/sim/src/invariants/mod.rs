@@ -29,6 +29,7 @@ pub(crate) mod i23_placement_converges;
 pub(crate) mod i24_commits_are_not_discarded;
 pub(crate) mod i25_majority_stays_available;
 pub(crate) mod i26_removed_stays_gone;
+pub(crate) mod i27_idle_colors_cost_nothing;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -90,6 +91,8 @@ pub enum Invariant {
     MajorityStaysAvailable,
     /// I26: only requested records are removed, and none comes back.
     RemovedStaysGone,
+    /// I27: the entries that a step visits do not depend on idle colors.
+    IdleColorsCostNothing,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -136,6 +139,7 @@ impl fmt::Display for Invariant {
             Self::CommitsAreNotDiscarded => "I24 (commits are not discarded)",
             Self::MajorityStaysAvailable => "I25 (a majority stays available)",
             Self::RemovedStaysGone => "I26 (removed stays gone)",
+            Self::IdleColorsCostNothing => "I27 (idle colors cost nothing)",
             Self::Links => "links",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",

@@ -9,6 +9,7 @@
 //! [`PATIENCE`] events, or does not stay as it must, the run fails and names the step.
 
 mod deciding;
+mod idle;
 mod lost;
 mod names;
 mod operator;
@@ -88,11 +89,20 @@ impl fmt::Debug for Scenario {
 impl Scenario {
     /// All scenarios, by their executions.
     pub fn all() -> Vec<&'static Self> {
-        let mut all: Vec<&Self> =
-            [shard::ALL, tree::ALL, store::ALL, deciding::ALL, lost::ALL, names::ALL, regressions::ALL, rare::ALL]
-                .into_iter()
-                .flatten()
-                .collect();
+        let mut all: Vec<&Self> = [
+            shard::ALL,
+            tree::ALL,
+            store::ALL,
+            deciding::ALL,
+            lost::ALL,
+            names::ALL,
+            regressions::ALL,
+            rare::ALL,
+            idle::ALL,
+        ]
+        .into_iter()
+        .flatten()
+        .collect();
         all.sort_by_key(|scenario| scenario.execution);
         all
     }

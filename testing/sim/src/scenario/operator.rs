@@ -248,7 +248,7 @@ impl<'a, 'w> Operator<'a, 'w> {
 }
 
 /// `repeats_drop`: the command of an earlier attempt arrives late.
-async fn forget_on(port: Port, color: Color, shards: Vec<usize>, repeats_drop: bool) -> Step {
+pub(super) async fn forget_on(port: Port, color: Color, shards: Vec<usize>, repeats_drop: bool) -> Step {
     let enter = |phase| Command::Enter(PhaseChange { color, attempt: u64::MAX - 1, phase });
     port.try_command(&port.members(&shards).await, enter(Phase::Closed)).await?;
     port.command(&port.members(&shards).await, enter(Phase::Dropped)).await?;

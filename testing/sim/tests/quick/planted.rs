@@ -92,6 +92,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         | Bug::StaleCopyTrusted
         | Bug::RepairedDamageReturns
         | Bug::PullsOvertake
+        | Bug::ColorsStayActive
+        | Bug::ChangesBeginTooLate
         | Bug::DonorPinsNothing
         | Bug::RestoredInOldEpoch
         | Bug::GivenUpShardStillLed
@@ -124,6 +126,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         // Void numbers are among the lost holes.
         Bug::CheckpointLosesRemovals | Bug::LearnerLosesRemovals => &[I::RemovedStaysGone, I::ConditionsAlike],
         Bug::TagTrimNotReported => &[I::AlikeBelowStable],
+        // It takes numbers for lost that an uncommitted entry has given, or gives them again.
+        Bug::EndLoadedTooEarly => &[I::OneNumberOneRecord, I::AlikeBelowStable],
         Bug::MoveKeepsRemoved => &[I::RemovedStaysGone],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
@@ -156,6 +160,11 @@ fn an_incomplete_refill_is_caught() {
 #[test]
 fn an_unreported_trim_of_a_tag_is_caught() {
     assert_eq!(finds(Bug::TagTrimNotReported), None);
+}
+
+#[test]
+fn a_stale_end_of_an_idle_color_is_caught() {
+    assert_eq!(finds(Bug::EndLoadedTooEarly), None);
 }
 
 #[test]

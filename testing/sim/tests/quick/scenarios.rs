@@ -31,7 +31,8 @@ fn every_scenario_comes_to_its_end() {
 
 #[test]
 fn the_same_seed_plays_the_same_way_and_another_does_not() {
-    for scenario in Scenario::all() {
+    // One takes as long as many others together.
+    for scenario in Scenario::all().into_iter().filter(|scenario| scenario.name != "many-colors-are-idle") {
         let config = played(scenario.name, None);
         let report = run(1, config);
         assert_eq!(report, run(1, config), "{}", scenario.name);
@@ -94,6 +95,7 @@ const FOUND: &[(&str, Bug)] = &[
     ("pulls-from-two-peers", Bug::PullsOvertake),
     ("segment-outlives-its-file", Bug::RepairedDamageReturns),
     ("joins-under-load", Bug::DonorPinsNothing),
+    ("many-colors-are-idle", Bug::ChangesBeginTooLate),
 ];
 
 #[test]
@@ -102,8 +104,9 @@ fn scenarios_find_what_breaks_their_rules() {
 }
 
 #[test]
-fn bugs_of_forgetting_restoring_and_recalling_break_their_own_invariants() {
+fn bugs_of_idling_forgetting_restoring_and_recalling_break_their_own_invariants() {
     for (name, bug, invariant) in [
+        ("many-colors-are-idle", Bug::ColorsStayActive, Invariant::IdleColorsCostNothing),
         ("forgotten-and-created-again", Bug::ForgottenEpochIgnored, Invariant::PositionsAreNotReused),
         ("forgotten-and-created-again", Bug::ForgottenByOneShard, Invariant::ForgottenStaysGone),
         ("forgotten-and-created-again", Bug::ForgottenWhileForwarded, Invariant::ForgottenStaysGone),

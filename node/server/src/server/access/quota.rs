@@ -39,10 +39,12 @@ fn is_crowded(member: &Replica) -> bool {
 
 /// Up to `count` colors with their slots, the largest first.
 fn largest_colors(member: &Replica, count: usize) -> Vec<(usize, Color)> {
-    let colors = member.colors().map(|color| (member.tag_slots_of(color), color));
-    let mut colors: Vec<_> = colors.filter(|(slots, _)| *slots > 0).collect();
+    let mut colors: Vec<_> = member.tagged_colors().map(|(color, slots)| (slots, color)).collect();
+    if count < colors.len() {
+        colors.select_nth_unstable_by_key(count, |entry| Reverse(*entry));
+        colors.truncate(count);
+    }
     colors.sort_unstable_by_key(|entry| Reverse(*entry));
-    colors.truncate(count);
     colors
 }
 
