@@ -3,14 +3,18 @@
 //! A run lies within one epoch and has at most [`MAX_RUN_LEN`] numbers, so that growing copies little and trimming
 //! releases memory. A number without a record is either between runs, or [`NONE`] within one. A *removed* record (void,
 //! or trimmed under all of its tags) stays readable as long as its segment exists, but does not pin it.
+//!
+//! A color without records in the area has only its trim point here.
 
+mod trims;
 pub(crate) mod zones;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use flexlog_protocol::{Color, SeqNum, Tag};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 
+use crate::index::trims::TrimPoints;
 use crate::index::zones::{AppendSums, Zone, Zones};
 use crate::tag_index::TagIndex;
 
@@ -91,6 +95,7 @@ impl Run {
 /// The index of one color's records in the area.
 #[derive(Debug, Default)]
 pub(crate) struct ColorIndex {
+    /// A copy from [`Index::trims`].
     trim: Option<SeqNum>,
     runs: VecDeque<Run>,
     /// The sum of the capacities of the runs.
@@ -104,11 +109,13 @@ pub(crate) struct ColorIndex {
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     by_color: FxHashMap<Color, usize>,
-    colors: Vec<ColorIndex>,
+    colors: Vec<(Color, ColorIndex)>,
+    pub(crate) trims: TrimPoints,
     /// The color that was looked up last. Only that one can change.
     last: Option<(Color, usize)>,
-    /// The memory of all other colors.
+    /// The memory of all other colors, and the number of their distinct tags.
     other_bytes: usize,
+    other_tags: usize,
     records: u64,
     /// The colors whose tag indexes still have trimmed numbers.
     with_trimmed_tags: BTreeSet<Color>,
@@ -121,36 +128,55 @@ impl Index {
             Some((last, nth)) if last == color => nth,
             _ => self.switch_to(color),
         };
-        &mut self.colors[nth]
+        &mut self.colors[nth].1
     }
 
     /// Makes `color` the last one, adds it if it is new, and returns its place.
     fn switch_to(&mut self, color: Color) -> usize {
-        self.other_bytes += self.last_bytes();
+        self.leave_last();
         let next = self.colors.len();
         let nth = *self.by_color.entry(color).or_insert(next);
         self.last = Some((color, nth));
         if nth == next {
-            self.colors.push(ColorIndex::default());
+            self.colors.push((color, ColorIndex { trim: self.trims.get(color), ..ColorIndex::default() }));
         } else {
-            self.other_bytes -= self.last_bytes();
+            self.other_bytes -= self.colors[nth].1.bytes();
+            self.other_tags -= self.colors[nth].1.tags();
         }
         nth
     }
 
-    fn last_bytes(&self) -> usize {
-        self.last.map_or(0, |(_, nth)| self.colors[nth].bytes())
+    /// Counts the last color among the others, or removes it if it is empty.
+    fn leave_last(&mut self) {
+        let Some((color, nth)) = self.last.take() else { return };
+        let (_, index) = &self.colors[nth];
+        if index.runs.is_empty() && index.tagged.is_none() {
+            self.by_color.remove(&color);
+            self.colors.swap_remove(nth);
+            self.by_color.extend(self.colors.get(nth).map(|(moved, _)| (*moved, nth)));
+        } else {
+            self.other_bytes += index.bytes();
+            self.other_tags += index.tags();
+        }
     }
 
-    /// Counts the memory again, after a change to several colors.
-    fn recount(&mut self) {
-        self.last = None;
-        self.other_bytes = self.colors.iter().map(ColorIndex::bytes).sum();
+    fn of_last(&self, read: impl FnOnce(&ColorIndex) -> usize) -> usize {
+        self.last.map_or(0, |(_, nth)| read(&self.colors[nth].1))
+    }
+
+    /// The number of colors with records in the area, and perhaps one more.
+    pub(crate) fn colors(&self) -> usize {
+        self.colors.len()
+    }
+
+    /// The number of distinct tags in each color, added up.
+    pub(crate) fn tags(&self) -> usize {
+        self.other_tags + self.of_last(ColorIndex::tags)
     }
 
     /// The index of one color, for callers that make several lookups in it.
     pub(crate) fn get(&self, color: Color) -> Option<&ColorIndex> {
-        self.by_color.get(&color).map(|nth| &self.colors[*nth])
+        self.by_color.get(&color).map(|nth| &self.colors[*nth].1)
     }
 
     /// Maps the numbers from `first` on to the `count` records of the entry at `entry`. Skips trimmed numbers, and
@@ -194,10 +220,10 @@ impl Index {
     }
 
     pub(crate) fn discard_zones(&mut self) {
-        for index in &mut self.colors {
-            index.zones = Zones::default();
+        self.leave_last();
+        for (_, index) in &mut self.colors {
+            self.other_bytes -= std::mem::take(&mut index.zones).bytes();
         }
-        self.recount();
     }
 
     /// Points a number at `loc`, unless it is trimmed. Returns its previous location.
@@ -275,6 +301,7 @@ impl Index {
             self.with_trimmed_tags.insert(color);
         }
         self.records -= removed as u64;
+        self.trims.set(color, upto);
         true
     }
 
@@ -322,25 +349,17 @@ impl Index {
         self.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high).any(|(_, loc)| !loc.is_removed())
     }
 
-    /// Removes colors that have no records, with their trim points.
-    pub(crate) fn remove_colors(&mut self, removed: &FxHashSet<Color>) {
-        let mut old = std::mem::take(&mut self.colors);
-        self.by_color.retain(|color, _| !removed.contains(color));
-        for nth in self.by_color.values_mut() {
-            self.colors.push(std::mem::take(&mut old[*nth]));
-            *nth = self.colors.len() - 1;
+    /// Drops the trim point of a color that has no records.
+    pub(crate) fn forget_trim(&mut self, color: Color) {
+        self.trims.remove(color);
+        if self.by_color.contains_key(&color) {
+            self.color(color).trim = None;
         }
-        self.recount();
-    }
-
-    /// The trim points of all colors that have one.
-    pub(crate) fn trims(&self) -> impl Iterator<Item = (Color, SeqNum)> {
-        self.by_color.iter().filter_map(|(color, nth)| Some((*color, self.colors[*nth].trim?)))
     }
 
     /// The trim point of a color.
     pub(crate) fn trim_point(&self, color: Color) -> Option<SeqNum> {
-        self.get(color).and_then(|found| found.trim)
+        self.get(color).map_or_else(|| self.trims.get(color), |found| found.trim)
     }
 
     /// The records of `color` from `from` up to but not including `upto`, in order.
@@ -373,7 +392,7 @@ impl Index {
     /// Approximate memory usage in bytes. Its time does not depend on the number of colors.
     pub(crate) fn bytes(&self) -> u64 {
         let map = self.by_color.capacity() * size_of::<(Color, usize)>();
-        (map + self.other_bytes + self.last_bytes()) as u64
+        (map + self.trims.bytes() + self.other_bytes + self.of_last(ColorIndex::bytes)) as u64
     }
 }
 
@@ -383,6 +402,10 @@ impl ColorIndex {
         size_of::<Self>() + runs + self.zones.bytes() + self.tagged().map_or(0, TagIndex::bytes)
     }
 
+    fn tags(&self) -> usize {
+        self.tagged().map_or(0, TagIndex::len)
+    }
+
     fn remove_run(&mut self, nth: usize) {
         self.capacity -= self.runs.remove(nth).map_or(0, |run| run.locs.capacity());
     }
@@ -390,11 +413,6 @@ impl ColorIndex {
     /// The color's tag index.
     pub(crate) fn tagged(&self) -> Option<&TagIndex> {
         self.tagged.as_deref()
-    }
-
-    /// The trim point.
-    pub(crate) fn trim_point(&self) -> Option<SeqNum> {
-        self.trim
     }
 
     /// The location of a record.
@@ -555,9 +573,9 @@ mod tests {
         for i in 0..200 {
             index.insert(C, n(1, i * 1000), 1000, 8);
         }
-        assert_eq!((index.records(), index.colors[0].runs.len()), (200_000, 4));
+        assert_eq!((index.records(), index.colors[0].1.runs.len()), (200_000, 4));
         assert!(index.trim(C, n(1, 199_998)) && !index.trim(C, n(1, 5)));
-        assert_eq!((index.records(), index.colors[0].runs.len()), (1, 1));
+        assert_eq!((index.records(), index.colors[0].1.runs.len()), (1, 1));
         assert_eq!(all(&index), [(n(1, 199_999), 8, 999)]);
         assert_eq!(index.trim_point(C), Some(n(1, 199_998)));
     }
@@ -604,11 +622,15 @@ mod tests {
                     (_, Some(_)) => index.tag(color, first, &Tag::new(vec![count as u8]).unwrap()),
                     (_, None) => _ = index.insert_summed(color, first, count, 8, Some(AppendSums::default())),
                 }
-                for color in &index.colors {
+                for (id, color) in &index.colors {
+                    prop_assert!(index.get(*id).is_some_and(|found| std::ptr::eq(found, color)));
+                    prop_assert_eq!(color.trim, index.trims.get(*id));
                     prop_assert_eq!(color.capacity, color.runs.iter().map(|run| run.locs.capacity()).sum::<usize>());
                 }
-                let all: usize = index.colors.iter().map(ColorIndex::bytes).sum();
-                prop_assert_eq!(index.other_bytes + index.last_bytes(), all);
+                let sum = |of: fn(&ColorIndex) -> usize| index.colors.iter().map(|(_, color)| of(color)).sum::<usize>();
+                prop_assert_eq!(index.other_bytes + index.of_last(ColorIndex::bytes), sum(ColorIndex::bytes));
+                prop_assert_eq!(index.tags(), sum(ColorIndex::tags));
+                prop_assert!(sum(|color| usize::from(color.runs.is_empty())) <= 1, "empty colors are removed");
             }
         }
 

@@ -342,11 +342,23 @@ impl<D: Device> Log<D> {
         if self.segments.free() > min_free || self.segments.len() >= self.max_segments {
             return;
         }
-        let step = (self.segment_bytes / GROWTH_STEPS).max(4096);
+        let step = self.growth_step();
         let steps = self.next.offset / step - self.next.offset.saturating_sub(padded(len) as u32) / step;
         if steps > 0 {
             self.grow_by(u64::from(steps) * u64::from(step));
         }
+    }
+
+    fn growth_step(&self) -> u32 {
+        (self.segment_bytes / GROWTH_STEPS).max(4096)
+    }
+
+    /// Grows the area by a small step unless `count` segments are free. Returns whether they are.
+    pub(crate) fn grow_towards(&mut self, count: usize) -> bool {
+        if self.segments.free() < count && self.segments.len() < self.max_segments {
+            self.grow_by(self.growth_step().into());
+        }
+        self.segments.free() >= count
     }
 
     #[cold]

@@ -103,10 +103,9 @@ pub(crate) struct Source {
     pub(crate) omits_removed: bool,
 }
 
-/// The records of a move, and the spans that pinned each source segment. Empty for a job that reclaims space.
+/// The spans that pinned each source segment of a move. Empty for a job that reclaims space.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    pub(crate) records: Arc<Vec<MovingRecord>>,
     pub(crate) source_spans: Vec<(usize, Spans)>,
 }
 
@@ -114,7 +113,7 @@ pub(crate) struct Batch {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     /// The records are in a file that the manifest lists, except those of the segments in `skipped_slots`.
-    Moved { skipped_slots: Vec<usize> },
+    Moved { records: Vec<MovingRecord>, skipped_slots: Vec<usize> },
     /// A step of maintenance has freed `bytes`.
     Maintained { bytes: u64, next: NextStep },
     /// The SSD is out of space.
@@ -239,14 +238,21 @@ impl Offload {
 
     /// Drops the trim points of colors that no file has.
     pub(crate) fn remove_colors(&mut self, colors: &FxHashSet<Color>) {
+        if colors.is_empty() {
+            return;
+        }
         self.tier.forget_colors(colors.iter().copied());
-        self.changes.trims.retain(|color, _| !colors.contains(color));
+        colors.iter().for_each(|color| _ = self.changes.trims.remove(color));
         self.changes.removals.retain(|removal| !colors.contains(&removal.numbers().0));
         self.pending_trims.retain(|(_, color, _)| !colors.contains(color));
     }
 
     pub(crate) fn is_moving(&self) -> bool {
         self.is_busy() && self.has_just_moved
+    }
+
+    pub(crate) fn running_batch(&self) -> Option<&Batch> {
+        self.running.as_ref().map(|(batch, _)| batch)
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -324,10 +330,10 @@ impl Offload {
         self.start(Batch::default(), run)
     }
 
-    /// Returns the job that moves `batch` from `sources`. All of it was numbered at or below the committed lsn `upto`.
+    /// Returns the job that moves `records` from `sources`. All were numbered at or below the committed lsn `upto`.
     pub(crate) fn start_move(
         &mut self,
-        batch: Batch,
+        (batch, mut records): (Batch, Vec<MovingRecord>),
         area: Arc<dyn AreaReader>,
         segment_bytes: u64,
         sources: Vec<Source>,
@@ -336,8 +342,9 @@ impl Offload {
     ) -> Background {
         self.has_just_moved = true;
         let tier = self.tier.clone();
-        let records = Arc::clone(&batch.records);
         self.start(batch, move || {
+            // Each segment yields its colors in ascending runs, which a stable sort only merges.
+            records.sort_by_key(|moved| (moved.color, moved.number));
             let mut segments = SourceSegments::read(&*area, segment_bytes, &sources);
             let sizes = || segments.encoded(&records).map(|record| record.encoded.len() as u64 + FILE_OVERHEAD);
             let limit = segment_bytes / SMALL_MOVE_RATIO;
@@ -364,7 +371,7 @@ impl Offload {
             if is_small {
                 tier.restore_spare();
             }
-            Outcome::Moved { skipped_slots: std::mem::take(&mut segments.skipped_slots) }
+            Outcome::Moved { records, skipped_slots: std::mem::take(&mut segments.skipped_slots) }
         })
     }
 

@@ -11,6 +11,8 @@
 //! An unpinned segment is free once a checkpoint that omits it is durable. Segments are freed in any order, so an old
 //! color does not pin the segments after its own.
 
+use std::cell::Cell;
+
 use flexlog_planted::planted_bug;
 use flexlog_protocol::{Color, Lsn, SeqNum, Token, mark};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -42,6 +44,8 @@ pub(crate) struct Spans {
     /// The most recently added color, which is not in `rest`.
     last: Option<(Color, Span)>,
     rest: FxHashMap<Color, Span>,
+    /// The color that last had live records. Trying it first spares a search through deleted ones.
+    witness: Cell<Option<Color>>,
 }
 
 impl Spans {
@@ -64,9 +68,30 @@ impl Spans {
         self.last.iter().copied().chain(self.rest.iter().map(|(color, span)| (*color, *span)))
     }
 
+    fn get(&self, color: Color) -> Option<Span> {
+        let last = self.last.filter(|(last, _)| *last == color).map(|(_, span)| span);
+        last.or_else(|| self.rest.get(&color).copied())
+    }
+
+    pub(crate) fn has(&self, color: Color) -> bool {
+        self.get(color).is_some()
+    }
+
     pub(crate) fn covers(&self, color: Color, number: SeqNum) -> bool {
-        let last = self.last.as_ref().filter(|(last, _)| *last == color).map(|(_, span)| span);
-        last.or_else(|| self.rest.get(&color)).is_some_and(|span| (span.low..=span.high).contains(&number))
+        self.get(color).is_some_and(|span| (span.low..=span.high).contains(&number))
+    }
+
+    /// The number of colors.
+    pub(crate) fn len(&self) -> usize {
+        self.rest.len() + usize::from(self.last.is_some())
+    }
+
+    /// Whether `has_records` holds for any span.
+    pub(crate) fn any(&self, has_records: impl Fn(Color, Span) -> bool) -> bool {
+        let known = self.witness.get().and_then(|color| Some((color, self.get(color)?)));
+        let mut spans = known.into_iter().chain(self.iter());
+        self.witness.set(spans.find(|(color, span)| has_records(*color, *span)).map(|(color, _)| color));
+        self.witness.get().is_some()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -122,9 +147,9 @@ impl Segment {
         matches!(self.state, SegmentState::Live | SegmentState::PendingFree(_))
     }
 
-    /// The spans whose live records pin the segment.
-    pub(crate) fn pinning_spans(&self) -> impl Iterator<Item = (Color, Span)> {
-        self.stored.iter().chain(self.assigned_elsewhere.iter())
+    /// Whether live records pin the segment. `has_records` says whether the area has any in a span.
+    pub(crate) fn is_pinned_by(&self, has_records: impl Fn(Color, Span) -> bool) -> bool {
+        self.stored.any(&has_records) || self.assigned_elsewhere.any(&has_records)
     }
 }
 
@@ -136,6 +161,7 @@ pub(crate) struct Segments {
     free: Vec<usize>,
     pending_free: usize,
     retired: usize,
+    stored_spans: usize,
     /// The dropped appends that are still in the area, each with the generation of its segment.
     dropped: FxHashMap<Token, u32>,
 }
@@ -204,10 +230,19 @@ impl Segments {
         }
     }
 
-    /// The colors that have numbers in a segment which is not free. They may repeat.
-    pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
-        let used = self.list.iter().filter(|segment| segment.is_used());
-        used.flat_map(|segment| segment.stored.iter().chain(segment.assigned.iter())).map(|(color, _)| color)
+    /// The numbers in the segments that are not free.
+    pub(crate) fn spans(&self) -> impl Iterator<Item = &Spans> {
+        self.list.iter().filter(|segment| segment.is_used()).flat_map(|segment| [&segment.stored, &segment.assigned])
+    }
+
+    /// The colors with records in each live segment, added up at the last [`Self::count_stored_spans`].
+    pub(crate) fn stored_spans(&self) -> usize {
+        self.stored_spans
+    }
+
+    pub(crate) fn count_stored_spans(&mut self) {
+        let live = self.list.iter().filter(|segment| segment.state == SegmentState::Live);
+        self.stored_spans = live.map(|segment| segment.stored.len()).sum();
     }
 
     /// Notes that the entries above `upto` were truncated.
@@ -235,6 +270,7 @@ impl Segments {
     pub(crate) fn allocate(&mut self, generation: u32) -> Option<usize> {
         let slot = self.free.pop()?;
         self.list[slot] = Segment { state: SegmentState::Live, generation, ..Segment::default() };
+        self.count_stored_spans();
         Some(slot)
     }
 
@@ -301,7 +337,7 @@ impl Segments {
                 // Recovery must report the marks of appends that were numbered after the checkpoint.
                 || segment.numbered_lsn > upto
                 || segment.replaced_generations.iter().any(|other| self.is_live(*other))
-                || segment.pinning_spans().any(|(color, span)| has_records(color, span));
+                || segment.is_pinned_by(&has_records);
             (!is_pinned).then_some(slot)
         })
     }
@@ -360,6 +396,7 @@ impl Segments {
             self.list[*slot].state = SegmentState::PendingFree(address);
         }
         self.pending_free += slots.len();
+        self.count_stored_spans();
         let freed: FxHashSet<u32> = slots.iter().map(|slot| self.list[*slot].generation).collect();
         self.dropped.retain(|_, generation| !freed.contains(generation));
     }

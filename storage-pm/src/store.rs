@@ -51,7 +51,7 @@ use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::{Removal, Tier};
 use blockers::Blocker;
-use moving::FinishedMove;
+use moving::{FinishedMove, PlannedMove};
 use overflow::Overflow;
 use policy::CheckpointPolicy;
 use refill::Refill;
@@ -94,9 +94,12 @@ pub struct ReplicaStore<D> {
     /// The caller reports commits through `background`, not only through checkpoints.
     knows_commits: bool,
     offload: Option<Offload>,
+    planned_move: Option<PlannedMove>,
     finished_move: Option<FinishedMove>,
     /// When the index next forgets tags of moved or trimmed records.
     forget_at: Option<Time>,
+    /// Where the pass over the final trims continues.
+    next_final: Option<Color>,
     journal: Option<Journal>,
     refill: Refill,
     overflow: Overflow,
@@ -122,7 +125,7 @@ impl<D: Device> ReplicaStore<D> {
         options: &Options,
         lock: Option<FolderLock>,
     ) -> Result<(Self, Recovered), StoreError> {
-        let Replayed { index, staged, staged_marks, numbered_marks: mut marks, entries, committed, fence, .. } =
+        let Replayed { mut index, staged, staged_marks, numbered_marks: mut marks, entries, committed, fence, .. } =
             replayed;
         let segments = found.chain.iter().filter(|(_, end)| end.generation > found.checkpoint_at().generation).count();
         let RecoveredLog { checkpoint, truncations, mut damaged_entries, .. } = found;
@@ -148,9 +151,12 @@ impl<D: Device> ReplicaStore<D> {
             committing: None,
             knows_commits: false,
             refill: Refill::default(),
-            offload: tier.map(|tier| Offload::new(tier, log.segment_bytes(), index.trims().collect())),
+            offload: tier
+                .map(|tier| Offload::new(tier, log.segment_bytes(), index.trims.list().iter().copied().collect())),
+            planned_move: None,
             finished_move: None,
             forget_at: None,
+            next_final: None,
             journal,
             overflow: Overflow::default(),
             high_mark: options.high_mark,
@@ -375,9 +381,8 @@ impl<D: Device> ReplicaStore<D> {
         ends_copy: bool,
     ) -> Result<(), StoreError> {
         let has_journal = journal.is_some();
-        self.drop_final_trims();
-        let mut trims: Vec<(Color, SeqNum)> = self.index.trims().collect();
-        trims.sort_unstable();
+        self.drop_final_trims(true);
+        let trims = self.index.trims.list().to_vec();
         let lists = 8 * (self.log.segments.len() + self.staged.len()) + 16 * (trims.len() + self.truncations.len());
         let lists = lists + journal.as_ref().map_or(0, SavedJournal::encoded_len);
         let max_bytes = CHECKPOINT_META + lists + state.len();
@@ -599,6 +604,7 @@ impl<D: Device> LogStore for ReplicaStore<D> {
             self.log.roll()?;
             self.update_checkpoint_need();
         }
+        self.close_crowded_head()?;
         self.overflow_if_blocked(now)?;
         self.next_job(now)
     }

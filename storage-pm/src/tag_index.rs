@@ -1,7 +1,9 @@
 //! The tags of a color's records in the area: for each tag its numbers, and for each number its tags.
 //!
-//! It takes about 32 bytes for each tag of a record, and each distinct tag once with as much overhead. Tags are
+//! It takes about 28 bytes for each tag of a record, and each distinct tag once with as much overhead. Tags are
 //! compared by their bytes, so a lookup has no false positives.
+
+mod postings;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -10,10 +12,8 @@ use flexlog_protocol::quota::{EXPIRED_KEYS_TAG, is_idempotency_key};
 use flexlog_protocol::tag_map::{TagId, TagMap};
 use flexlog_protocol::{SeqNum, Tag};
 
+use self::postings::Postings;
 use crate::index::TAGS_PER_STEP;
-
-/// Memory per B-tree entry, including its share of partly filled nodes.
-const POSTING_BYTES: usize = 24;
 
 /// The numbers of a tag, ascending. Most tags have one.
 #[derive(Debug)]
@@ -56,20 +56,24 @@ impl Numbers {
         }
     }
 
-    /// Inserts a number, which must be absent.
-    fn insert(&mut self, number: SeqNum) {
+    /// Returns whether the number is new.
+    fn insert(&mut self, number: SeqNum) -> bool {
         let at = self.below(number);
+        if self.at(at) == Some(number) {
+            return false;
+        }
         if let Self::One(only) = self {
             *self = Self::Many(Box::new(VecDeque::from([*only])));
         }
         if let Self::Many(numbers) = self {
             numbers.insert(at, number);
         }
+        true
     }
 
     /// Removes a number, which must be present and not the only one.
     fn remove(&mut self, number: SeqNum) {
-        let at = self.below(number);
+        let at = if self.at(0) == Some(number) { 0 } else { self.below(number) };
         if let Self::Many(numbers) = self {
             numbers.remove(at);
             if let (1, Some(only)) = (numbers.len(), numbers.front()) {
@@ -84,7 +88,7 @@ impl Numbers {
 pub(crate) struct TagIndex {
     tags: TagMap<Numbers>,
     /// Each number with each of its tags.
-    postings: BTreeSet<(SeqNum, TagId)>,
+    postings: Postings,
     /// Numbers up to here are hidden until they are forgotten.
     trimmed: Option<SeqNum>,
     /// The records that were trimmed under a tag, and have only idempotency keys left.
@@ -95,21 +99,22 @@ pub(crate) struct TagIndex {
 
 impl TagIndex {
     pub(crate) fn is_empty(&self) -> bool {
-        self.postings.is_empty()
+        self.tags.is_empty()
+    }
+
+    /// The number of distinct tags.
+    pub(crate) fn len(&self) -> usize {
+        self.tags.len()
     }
 
     /// Adds a tag to a record.
     pub(crate) fn insert(&mut self, number: SeqNum, tag: &Tag) {
-        let Some(id) = self.tags.find(tag) else {
-            let id = self.tags.insert(tag, Numbers::One(number));
-            self.postings.insert((number, id));
-            return;
+        let id = match self.tags.find(tag) {
+            Some(id) if self.tags.get_mut(id).is_some_and(|numbers| numbers.insert(number)) => id,
+            Some(_) => return,
+            None => self.tags.insert(tag, Numbers::One(number)),
         };
-        if self.postings.insert((number, id))
-            && let Some(numbers) = self.tags.get_mut(id)
-        {
-            numbers.insert(number);
-        }
+        self.postings.insert(number, id);
     }
 
     fn unlist(&mut self, number: SeqNum, id: TagId) {
@@ -119,28 +124,20 @@ impl TagIndex {
         }
     }
 
-    fn ids_of(&self, number: SeqNum) -> impl Iterator<Item = TagId> {
-        self.postings.range((number, 0)..=(number, TagId::MAX)).map(|(_, id)| *id)
-    }
-
     /// The tags of a record.
     pub(crate) fn tags_of(&self, number: SeqNum) -> impl Iterator<Item = Tag> {
-        self.ids_of(number).filter_map(|id| self.tags.tag(id))
+        self.postings.ids_of(number).filter_map(|id| self.tags.tag(id))
     }
 
     /// Forgets a number. Returns how many tags it had.
     pub(crate) fn forget(&mut self, number: SeqNum) -> usize {
-        // A move forgets the oldest numbers in order, and most have no tag.
-        if self.postings.first().is_none_or(|(first, _)| number < *first) {
-            return 0;
-        }
-        self.held_by_keys.remove(&number);
-        let ids: Vec<TagId> = self.ids_of(number).collect();
-        for &id in &ids {
-            self.postings.remove(&(number, id));
+        let mut tags = 0;
+        while let Some(id) = self.postings.remove(number, |_| true) {
+            self.held_by_keys.remove(&number);
             self.unlist(number, id);
+            tags += 1;
         }
-        ids.len()
+        tags
     }
 
     /// Hides the numbers up to and including `upto`, and calls [`TagIndex::forget_trimmed`].
@@ -152,11 +149,11 @@ impl TagIndex {
     /// Forgets some of the trimmed numbers. Returns whether more may be left.
     pub(crate) fn forget_trimmed(&mut self) -> bool {
         for _ in 0..TAGS_PER_STEP {
-            let Some(&(number, id)) = self.postings.first().filter(|(number, _)| Some(*number) <= self.trimmed) else {
+            let Some((number, id)) = self.postings.first().filter(|(number, _)| Some(*number) <= self.trimmed) else {
                 self.trimmed = None;
                 return false;
             };
-            self.postings.pop_first();
+            self.postings.remove(number, |_| true);
             self.held_by_keys.remove(&number);
             self.unlist(number, id);
         }
@@ -174,12 +171,12 @@ impl TagIndex {
         let Some(id) = self.tags.find(tag) else { return removed };
         let first = |tags: &TagMap<Numbers>| tags.get(id)?.at(0);
         while let Some(number) = first(&self.tags).filter(|number| *number <= upto) {
-            self.postings.remove(&(number, id));
+            self.postings.remove(number, |other| other == id);
             self.unlist(number, id);
             if !self.tags_of(number).all(|other| is_idempotency_key(other.as_bytes())) {
                 continue;
             }
-            if Some(number) <= self.keys_expired || self.ids_of(number).next().is_none() {
+            if Some(number) <= self.keys_expired || self.postings.ids_of(number).next().is_none() {
                 self.held_by_keys.remove(&number);
                 removed.push(number);
             } else {
@@ -215,7 +212,7 @@ impl TagIndex {
         let repeated = self.postings.len() - self.tags.len();
         let many =
             repeated.min(self.tags.len()) * size_of::<VecDeque<SeqNum>>() + repeated * size_of::<SeqNum>() * 3 / 2;
-        many + self.tags.memory() + self.postings.len() * POSTING_BYTES
+        many + self.tags.memory() + self.postings.len() * size_of::<(SeqNum, TagId)>()
     }
 }
 

@@ -4,13 +4,15 @@
 //! Runs of different files overlap after a repair, and where records were numbered in another order than they arrived.
 //! So a color has a few *layers* of disjoint runs, and a lookup is one binary search in each.
 
+mod layers;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use flexlog_protocol::{Color, SeqNum, UnixNanos};
-use rustc_hash::FxHashMap;
 
+use self::layers::{Layers, overlapping};
 use super::file::SsdFile;
 use super::format::Format;
 use super::handles::Handle;
@@ -19,7 +21,7 @@ use super::rows::Row;
 use super::tier::TagFile;
 
 /// A file's records of one color in a range of numbers. Trimmed runs stay for as long as their file.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Run {
     pub(super) first: SeqNum,
     pub(super) last: SeqNum,
@@ -107,17 +109,10 @@ pub(super) struct Surroundings {
     pub(super) next_last: SeqNum,
 }
 
-type Layers = Vec<Vec<Run>>;
-
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
     pub(super) files: BTreeMap<u64, Entry>,
-    colors: FxHashMap<Color, Layers>,
-    layer_bytes: usize,
-}
-
-fn bytes_of(layers: &Layers) -> usize {
-    layers.capacity() * size_of::<Vec<Run>>() + layers.iter().map(Vec::capacity).sum::<usize>() * size_of::<Run>()
+    layers: Layers,
 }
 
 /// The runs of a layer that end at or above `number`.
@@ -125,70 +120,62 @@ fn runs_from(layer: &[Run], number: SeqNum) -> &[Run] {
     &layer[layer.partition_point(|run| run.last < number)..]
 }
 
-impl Catalog {
-    fn layers(&self, color: Color) -> impl Iterator<Item = &Vec<Run>> + Clone {
-        self.colors.get(&color).into_iter().flatten()
+/// Adds a run to the first layer in which it overlaps no other.
+fn insert(layers: &mut Vec<Vec<Run>>, run: Run) {
+    let fits = |layer: &&mut Vec<Run>| runs_from(layer, run.first).first().is_none_or(|it| it.first > run.last);
+    let Some(layer) = layers.iter_mut().find(fits) else {
+        layers.reserve_exact(1);
+        return layers.push(vec![run]);
+    };
+    // Doubling would waste up to half of the catalog's memory.
+    if layer.len() == layer.capacity() {
+        layer.reserve_exact(layer.len() / 8 + 1);
     }
+    layer.insert(layer.partition_point(|other| other.last < run.first), run);
+}
 
-    pub(super) fn colors(&self) -> Vec<Color> {
-        self.colors.keys().copied().collect()
+impl Catalog {
+    pub(super) fn colors(&self) -> impl Iterator<Item = Color> + use<> {
+        self.layers.colors()
     }
 
     /// Memory usage of the runs, in bytes.
     pub(super) fn run_bytes(&self) -> u64 {
-        (self.layer_bytes + self.colors.capacity() * size_of::<(Color, Layers)>()) as u64
+        self.layers.bytes() as u64
     }
 
     pub(super) fn highest(&self, color: Color) -> Option<SeqNum> {
-        self.layers(color).filter_map(|layer| Some(layer.last()?.last)).max()
+        self.layers.of(color).filter_map(|layer| Some(layer.last()?.last)).max()
     }
 
     /// Replaces a color's runs in the files `removed`, which is sorted, by `added`.
     pub(super) fn replace(&mut self, color: Color, removed: &[u64], added: &[Run]) {
-        let layers = self.colors.entry(color).or_default();
-        self.layer_bytes -= bytes_of(layers);
-        if !removed.is_empty() {
-            layers.retain_mut(|layer| {
-                layer.retain(|run| removed.binary_search(&run.file).is_err());
-                layer.shrink_to(layer.len() + layer.len() / 8 + 1);
-                !layer.is_empty()
-            });
-        }
-        for run in added {
-            let fits = |layer: &&mut Vec<Run>| runs_from(layer, run.first).first().is_none_or(|it| it.first > run.last);
-            let Some(layer) = layers.iter_mut().find(fits) else {
-                layers.reserve_exact(1);
-                layers.push(vec![*run]);
-                continue;
-            };
-            // Doubling would waste up to half of the catalog's memory.
-            if layer.len() == layer.capacity() {
-                layer.reserve_exact(layer.len() / 8 + 1);
+        self.layers.update(color, |layers| {
+            if !removed.is_empty() {
+                layers.retain_mut(|layer| {
+                    layer.retain(|run| removed.binary_search(&run.file).is_err());
+                    layer.shrink_to(layer.len() + layer.len() / 8 + 1);
+                    !layer.is_empty()
+                });
             }
-            layer.insert(layer.partition_point(|other| other.last < run.first), *run);
-        }
-        if layers.is_empty() {
-            self.colors.remove(&color);
-        } else {
-            self.layer_bytes += bytes_of(layers);
-        }
+            added.iter().for_each(|run| insert(layers, *run));
+        });
     }
 
     /// The runs that overlap `numbers`, in no particular order.
-    pub(super) fn overlapping(&self, color: Color, numbers: Range<SeqNum>) -> impl Iterator<Item = &Run> {
-        let Range { start, end } = numbers;
-        self.layers(color).flat_map(move |layer| runs_from(layer, start).iter().take_while(move |run| run.first < end))
+    pub(super) fn overlapping(&self, color: Color, numbers: Range<SeqNum>) -> impl Iterator<Item = Run> {
+        self.layers.of(color).flat_map(move |layer| overlapping(layer, numbers.clone()))
     }
 
     /// The first or the last stretch within `numbers` that has any run.
     pub(super) fn stretch(&self, color: Color, numbers: Range<SeqNum>, direction: Direction) -> Option<Stretch> {
-        let nearest = self.layers(color).filter_map(|layer| {
+        let nearest = self.layers.of(color).filter_map(|layer| {
             let run = match direction {
-                Direction::Forward => runs_from(layer, numbers.start).first()?,
+                Direction::Forward => runs_from(&layer, numbers.start).first()?,
                 Direction::Backward => layer[..layer.partition_point(|run| run.first < numbers.end)].last()?,
             };
             let part = run.first.max(numbers.start)..run.last.above().min(numbers.end);
-            (!part.is_empty()).then_some((run, part))
+            (!part.is_empty()).then_some((*run, part))
         });
         let nearest: Vec<_> = nearest.collect();
         let bounds = || nearest.iter().flat_map(|(_, part)| [part.start, part.end]);
@@ -198,15 +185,15 @@ impl Catalog {
             Direction::Backward => bounds().filter(|bound| *bound < highest).max()?..highest,
         };
         let runs = nearest.iter().filter(|(_, part)| part.contains(&numbers.start));
-        let runs = runs.map(|(run, _)| (**run, self.files[&run.file].clone())).collect();
+        let runs = runs.map(|(run, _)| (*run, self.files[&run.file].clone())).collect();
         Some(Stretch { numbers, runs })
     }
 
     /// The surroundings of a number among the runs of all files but `ignored`.
     pub(super) fn surroundings(&self, color: Color, number: SeqNum, ignored: &[u64]) -> Surroundings {
         let mut found = Surroundings { covered_end: SeqNum::MIN, next_first: SeqNum::MAX, next_last: SeqNum::MAX };
-        for layer in self.layers(color) {
-            for run in runs_from(layer, number).iter().filter(|run| !ignored.contains(&run.file)).take(2) {
+        for layer in self.layers.of(color) {
+            for run in runs_from(&layer, number).iter().filter(|run| !ignored.contains(&run.file)).take(2) {
                 if run.first <= number {
                     found.covered_end = found.covered_end.max(run.last.above());
                 } else {

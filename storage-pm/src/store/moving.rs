@@ -1,11 +1,13 @@
 //! Decides when and which records move from the area to SSD files, and applies the result. [`crate::offload`] does the
 //! I/O.
+//!
+//! They move when the area fills, and also when it is *crowded* with colors or tags. Those cost memory, and time at a
+//! start, as long as their records are in the area.
 
 use std::io;
-use std::sync::Arc;
 
 use flexlog_protocol::media::{Background, Device, StoreError};
-use flexlog_protocol::{SeqNum, Time};
+use flexlog_protocol::{Color, Lsn, SeqNum, Time, limit, mark};
 use tracing::warn;
 
 use super::{Overflow, ReplicaStore};
@@ -16,11 +18,32 @@ use crate::ssd::Archiver;
 
 /// The pause between two steps in which the index forgets tags, in microseconds.
 const FORGET_PAUSE_MICROS: u64 = 1000;
+/// The area is crowded with more colors than this, at up to a kilobyte each.
+const MAX_AREA_COLORS: usize = 20_000;
+/// Or with more distinct tags, at about 100 bytes each.
+const MAX_AREA_TAGS: usize = 250_000;
+/// Or if its segments together have this many times [`MAX_AREA_COLORS`], deleted ones included.
+const CROWDED_SEGMENTS: usize = 16;
+/// The colors of a segment whose records one step looks up for a move.
+const SPANS_PER_STEP: usize = 2048;
+
+/// A move whose records are looked up in steps. Its segments are already marked as moving.
+#[derive(Debug, Default)]
+pub(super) struct PlannedMove {
+    pub(super) batch: Batch,
+    sources: Vec<Source>,
+    /// The commit when it was planned.
+    upto: Lsn,
+    /// The spans that are left, each with its segment. The last is next.
+    spans: Vec<(usize, Color, Span)>,
+    records: Vec<MovingRecord>,
+}
 
 /// A move whose records are in a file, and leave the index in steps.
 #[derive(Debug)]
 pub(super) struct FinishedMove {
-    batch: Batch,
+    pub(super) batch: Batch,
+    records: Vec<MovingRecord>,
     /// The segments whose records stayed in the area.
     skipped_slots: Vec<usize>,
     /// The number of records that have left the index.
@@ -53,6 +76,30 @@ impl<D: Device> ReplicaStore<D> {
     /// Whether the area's usage is above the high mark, so that records should move to SSD files.
     pub(super) fn is_above_high_mark(&self) -> bool {
         self.offload.is_some() && self.uses_more_than(self.high_segments())
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.index.colors() > limit!(MAX_AREA_COLORS)
+            || self.index.tags() > limit!(MAX_AREA_TAGS)
+            || self.log.segments.stored_spans() > CROWDED_SEGMENTS * limit!(MAX_AREA_COLORS)
+    }
+
+    /// Closes the head segment early if it crowds the area by itself, so that its records can move.
+    pub(super) fn close_crowded_head(&mut self) -> Result<(), StoreError> {
+        let head = &self.log.segments.get(self.log.head()).stored;
+        let has_tags = self.index.tags() > limit!(MAX_AREA_TAGS) && !head.is_empty() && !self.will_move();
+        let is_due = has_tags || head.len() > limit!(MAX_AREA_COLORS);
+        if is_due
+            && self.may_move()
+            && self.log.available() > self.reserve() + MAX_SEGMENTS_PER_MOVE
+            && self.log.grow_towards(self.reserve() + 1)
+        {
+            mark!("a crowded head is closed");
+            self.log.roll()?;
+            self.policy.since.segments += 1;
+            self.update_checkpoint_need();
+        }
+        Ok(())
     }
 
     /// Whether more than `count` segments are in use. Emptied ones that wait for a large checkpoint do not count, or
@@ -99,17 +146,20 @@ impl<D: Device> ReplicaStore<D> {
         if self.finished_move.is_some() {
             return Ok(None);
         }
+        if self.planned_move.is_some() {
+            return if offload.may_move(now) { self.continue_move(now) } else { Ok(None) };
+        }
         let is_maintenance_due = offload.is_maintenance_due(now);
         let yields = is_maintenance_due && offload.has_just_moved();
         let may_move = offload.may_move(now);
         // Records in other segments may pin one that has a bad block, so all of them move.
-        let wants_move =
-            may_move && (self.is_above_high_mark() || self.is_short_of_space() || self.log.has_bad_segment());
-        if wants_move
-            && !yields
-            && let Some(job) = self.start_move()?
-        {
-            return Ok(Some(job));
+        let wants_move = may_move
+            && (self.is_above_high_mark()
+                || self.is_crowded()
+                || self.is_short_of_space()
+                || self.log.has_bad_segment());
+        if wants_move && !yields && self.plan_move() {
+            return self.continue_move(now);
         }
         if may_move
             && !yields
@@ -132,7 +182,9 @@ impl<D: Device> ReplicaStore<D> {
     }
 
     pub(super) fn is_moving(&self) -> bool {
-        self.finished_move.is_some() || self.offload.as_ref().is_some_and(Offload::is_moving)
+        self.planned_move.is_some()
+            || self.finished_move.is_some()
+            || self.offload.as_ref().is_some_and(Offload::is_moving)
     }
 
     /// Whether a move is running, or will start once the entries that number its records are committed and durable.
@@ -143,17 +195,18 @@ impl<D: Device> ReplicaStore<D> {
 
     /// The records that the index has in a segment.
     pub(super) fn records_in(&self, slot: usize) -> Vec<MovingRecord> {
-        let mut records = Vec::new();
-        for (color, Span { low, high }) in self.log.segments.get(slot).stored.iter() {
-            let numbers = self.index.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high);
-            let in_segment = numbers.filter(|(_, loc)| self.log.slot_of(loc.entry()) == slot);
-            records.extend(in_segment.map(|(number, loc)| MovingRecord { color, number, loc }));
-        }
-        records
+        let spans = self.log.segments.get(slot).stored.iter();
+        spans.flat_map(|(color, span)| self.records_of(slot, color, span)).collect()
     }
 
-    /// Selects segments and starts to move their records.
-    fn start_move(&mut self) -> Result<Option<Background>, StoreError> {
+    fn records_of(&self, slot: usize, color: Color, Span { low, high }: Span) -> impl Iterator<Item = MovingRecord> {
+        let numbers = self.index.range(color, low, SeqNum::MAX).take_while(move |(number, _)| *number <= high);
+        let in_segment = numbers.filter(move |(_, loc)| self.log.slot_of(loc.entry()) == slot);
+        in_segment.map(move |(number, loc)| MovingRecord { color, number, loc })
+    }
+
+    /// Selects segments whose records should move. Returns whether there are any.
+    fn plan_move(&mut self) -> bool {
         let head = self.log.head();
         let mut max_segments = (self.log.max_segments() / 8).clamp(1, MAX_SEGMENTS_PER_MOVE);
         let mut slots = self.log.segments.movable(head, self.log.durable(), self.committed);
@@ -162,49 +215,71 @@ impl<D: Device> ReplicaStore<D> {
             slots.rotate_left(turn);
             max_segments = 1;
         }
-        let mut records = Vec::new();
-        let mut source_spans = Vec::new();
-        let mut sources = Vec::new();
+        let mut planned = PlannedMove { upto: self.committed, ..PlannedMove::default() };
         let omits_removed = self.has_compacted_color;
         for slot in slots {
-            let mut in_segment = self.records_in(slot);
-            let spans = std::mem::take(&mut self.log.segments.get_mut(slot).stored);
-            if in_segment.iter().all(|moved| moved.loc.is_removed()) {
-                self.forget_removed(&in_segment);
-                // The segment has no live records.
+            let is_live = |color, span| self.records_of(slot, color, span).any(|moved| !moved.loc.is_removed());
+            if !self.log.segments.get(slot).stored.any(is_live) {
+                self.forget_removed(&self.records_in(slot));
+                self.log.segments.get_mut(slot).stored = Spans::default();
                 self.policy.since.trims += 1;
                 continue;
             }
-            // Removed records are not written to the file, but leave the index with the others.
-            records.append(&mut in_segment);
             let segment = self.log.segments.get_mut(slot);
+            let spans = std::mem::take(&mut segment.stored);
             segment.moving = true;
-            sources.push(Source { slot, generation: segment.generation, end: segment.end, omits_removed });
-            source_spans.push((slot, spans));
-            if sources.len() == max_segments {
+            planned.sources.push(Source { slot, generation: segment.generation, end: segment.end, omits_removed });
+            planned.spans.extend(spans.iter().map(|(color, span)| (slot, color, span)));
+            planned.batch.source_spans.push((slot, spans));
+            if planned.sources.len() == max_segments {
                 break;
             }
         }
-        if sources.is_empty() {
+        self.log.segments.count_stored_spans();
+        if planned.sources.is_empty() {
             if self.policy.since.trims > 0 {
                 self.update_checkpoint_need();
             }
-            return Ok(None);
+            return false;
         }
-        // Each segment yields its colors in ascending runs, which a stable sort only merges.
-        records.sort_by_key(|moved: &MovingRecord| (moved.color, moved.number));
-        let batch = Batch { records: Arc::new(records), source_spans };
-        let area = self.log.device.reader().map_err(|error| self.log.fail(&error))?;
-        let segment_bytes = self.log.segment_bytes();
-        let upto = self.committed;
-        let is_paced = !self.is_behind();
-        Ok(self.offload.as_mut().map(|offload| offload.start_move(batch, area, segment_bytes, sources, upto, is_paced)))
+        planned.spans.reverse();
+        self.planned_move = Some(planned);
+        true
+    }
+
+    /// Looks up more records of the planned move, and starts it once it has all.
+    fn continue_move(&mut self, now: Time) -> Result<Option<Background>, StoreError> {
+        let Some(mut planned) = self.planned_move.take() else { return Ok(None) };
+        let rest = planned.spans.len().saturating_sub(limit!(SPANS_PER_STEP));
+        // Removed records are not written to the file, but leave the index with the others.
+        for (slot, color, span) in planned.spans.drain(rest..).rev() {
+            planned.records.extend(self.records_of(slot, color, span));
+        }
+        if rest == 0 && planned.records.iter().any(|moved| !moved.loc.is_removed()) {
+            let PlannedMove { batch, sources, upto, records, .. } = planned;
+            let area = self.log.device.reader().map_err(|error| self.log.fail(&error))?;
+            let (segment_bytes, is_paced) = (self.log.segment_bytes(), !self.is_behind());
+            let start = |offload: &mut Offload| {
+                offload.start_move((batch, records), area, segment_bytes, sources, upto, is_paced)
+            };
+            return Ok(self.offload.as_mut().map(start));
+        }
+        if rest == 0 {
+            // Its live records were trimmed meanwhile.
+            let PlannedMove { batch, records, .. } = planned;
+            self.finished_move = Some(FinishedMove { batch, records, skipped_slots: Vec::new(), forgotten: 0 });
+        } else {
+            mark!("a move is planned in steps");
+            self.planned_move = Some(planned);
+        }
+        self.forget_at = Some(now.after(FORGET_PAUSE_MICROS));
+        Ok(None)
     }
 
     /// Applies the outcome of finished background work.
     pub(super) fn apply_outcome(&mut self, batch: Batch, outcome: Outcome) -> Result<(), StoreError> {
-        if let Outcome::Moved { skipped_slots } = outcome {
-            self.finished_move = Some(FinishedMove { batch, skipped_slots, forgotten: 0 });
+        if let Outcome::Moved { records, skipped_slots } = outcome {
+            self.finished_move = Some(FinishedMove { batch, records, skipped_slots, forgotten: 0 });
             return Ok(());
         }
         batch.source_spans.into_iter().for_each(|(slot, spans)| self.cancel_move(slot, spans));
@@ -227,36 +302,42 @@ impl<D: Device> ReplicaStore<D> {
         spans.iter().for_each(|(color, span)| segment.stored.add(color, span));
     }
 
-    /// Removes a bounded number of tags from the index, of records that have moved or are trimmed.
+    /// Removes a bounded number of colors and tags from the index, of records that have moved or are trimmed.
     pub(super) fn forget_some(&mut self, now: Time) {
         self.index.forget_trimmed_tags();
+        self.drop_final_trims(false);
         // An append waits for several steps, so they are short unless the area fills meanwhile.
         let max_tags =
             if self.finished_move.is_some() && self.is_short_of_space() { TAGS_PER_STEP } else { TAGS_PER_STEP / 16 };
-        if let Some(FinishedMove { batch, skipped_slots, forgotten }) = &mut self.finished_move {
-            let mut tags = 0;
+        if let Some(FinishedMove { records, skipped_slots, forgotten, .. }) = &mut self.finished_move {
+            let (mut tags, mut color) = (0, None);
             while tags < max_tags
-                && let Some(moved) = batch.records.get(*forgotten)
+                && let Some(moved) = records.get(*forgotten)
             {
                 if !skipped_slots.contains(&self.log.slot_of(moved.loc.entry())) {
                     tags += self.index.forget(moved.color, moved.number, moved.loc);
                 }
+                tags += usize::from(color.replace(moved.color) != Some(moved.color));
                 *forgotten += 1;
             }
         }
-        if let Some(finished) = self.finished_move.take_if(|it| it.forgotten == it.batch.records.len()) {
+        if let Some(finished) = self.finished_move.take_if(|it| it.forgotten == it.records.len()) {
             self.end_move(finished);
         }
-        let has_more = self.finished_move.is_some() || self.index.has_trimmed_tags() || self.has_durable_removal();
+        let has_more = self.planned_move.is_some()
+            || self.finished_move.is_some()
+            || self.index.has_trimmed_tags()
+            || self.has_durable_removal()
+            || self.next_final.is_some();
         self.forget_at = has_more.then(|| now.after(FORGET_PAUSE_MICROS));
     }
 
-    fn end_move(&mut self, FinishedMove { batch, skipped_slots, .. }: FinishedMove) {
+    fn end_move(&mut self, FinishedMove { batch, records, skipped_slots, .. }: FinishedMove) {
         for (slot, spans) in batch.source_spans {
             if skipped_slots.contains(&slot) {
                 self.cancel_move(slot, spans);
                 self.log.segments.get_mut(slot).has_unreadable_record = true;
-                self.find_blockers(slot, &batch.records);
+                self.find_blockers(slot, &records);
             } else {
                 self.log.segments.get_mut(slot).moving = false;
             }

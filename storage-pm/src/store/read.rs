@@ -75,7 +75,7 @@ impl<D: Device> ReplicaStore<D> {
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let color_index = self.index.get(query.color);
-        if let Some(trim) = color_index.and_then(ColorIndex::trim_point) {
+        if let Some(trim) = self.index.trim_point(query.color) {
             query.from = query.from.max(trim.above());
         }
         if query.from >= query.upto || query.max_records == 0 {
@@ -205,7 +205,7 @@ impl<D: Device> ReplicaStore<D> {
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let color_index = self.index.get(color);
-        let from = color_index.and_then(ColorIndex::trim_point).map_or(SeqNum::MIN, SeqNum::above);
+        let from = self.index.trim_point(color).map_or(SeqNum::MIN, SeqNum::above);
         let in_area =
             color_index.and_then(|color_index| color_index.prev(tag, upto)).filter(|(number, _)| *number >= from);
         let read = |(number, loc)| Ok((number, self.read_at(color, number, loc)?));

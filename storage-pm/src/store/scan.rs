@@ -4,14 +4,13 @@ use flexlog_protocol::block::Block;
 use flexlog_protocol::media::{Device, Query, Scanning};
 
 use super::ReplicaStore;
-use crate::index::ColorIndex;
 
 impl<D: Device> ReplicaStore<D> {
     /// Implements [`LogStore::scan`](flexlog_protocol::media::LogStore::scan). The area is read an append at a time.
     pub(super) fn scan_block(&self, query: Query<'_>) -> Option<Scanning> {
         let Query { color, tag: None, from, upto, max_records, max_bytes } = query else { return None };
         let index = self.index.get(color);
-        let mut next = index.and_then(ColorIndex::trim_point).map_or(from, |trim| from.max(trim.above()));
+        let mut next = self.index.trim_point(color).map_or(from, |trim| from.max(trim.above()));
         let mut block = Block::default();
         while next < upto && block.len() < max_records && block.read_len() < max_bytes {
             let in_area = index.and_then(|index| index.first(next, upto));

@@ -1,7 +1,7 @@
 //! The space that a store has for appends, and whether more will be freed.
 
+use flexlog_protocol::Lsn;
 use flexlog_protocol::media::Device;
-use flexlog_protocol::{Color, Lsn};
 
 use super::ReplicaStore;
 use super::policy::{Need, Progress, Space};
@@ -82,7 +82,8 @@ impl<D: Device> ReplicaStore<D> {
             return false;
         }
         // By staged appends, or by a repair in the head of a record that the segment has numbered.
-        let is_pinned = |segment: &Segment| !segment.moving && !self.has_records(segment.stored.iter());
+        let has_records = |color, span: Span| self.index.any(color, span.low, span.high);
+        let is_pinned = |segment: &Segment| !segment.moving && !segment.stored.any(has_records);
         let is_last_resort =
             self.space().bytes_for_new_appends() == 0 && !self.policy.is_wanted && !self.policy.is_wanted_later;
         if !segments.closed(self.log.head()).all(|segment| is_last_resort && is_pinned(segment)) {
@@ -92,20 +93,15 @@ impl<D: Device> ReplicaStore<D> {
         let head = segments.get(self.log.head());
         let gains_space = u64::from(head.end - head.staged_bytes) > self.relocation_margin();
         gains_space
-            && (self.may_move() || !self.has_records(head.pinning_spans()))
+            && (self.may_move() || !head.is_pinned_by(has_records))
             && !self.policy.has_given_up(self.progress())
-    }
-
-    /// Whether the area has live records in any of these spans.
-    fn has_records(&self, mut spans: impl Iterator<Item = (Color, Span)>) -> bool {
-        spans.any(|(color, span)| self.index.any(color, span.low, span.high))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use flexlog_protocol::media::{LogStore, Room};
-    use flexlog_protocol::{Epoch, Record, SeqNum, Time};
+    use flexlog_protocol::{Color, Epoch, Record, SeqNum, Time};
 
     use super::*;
     use crate::device::{SimDevice, SimMedia};

@@ -13,6 +13,7 @@ mod ssd_common;
 
 mod bad_blocks;
 mod catch_up;
+mod crowding;
 mod devices;
 mod extended_records;
 mod final_trims;

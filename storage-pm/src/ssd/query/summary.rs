@@ -71,14 +71,15 @@ impl Tier {
             _ => None,
         };
         let catalog = self.catalog();
-        let first = catalog.overlapping(color, start..end).filter_map(unsummable_part).min_by_key(|part| part.start);
+        let first = catalog.overlapping(color, start..end).filter_map(|run| unsummable_part(&run));
+        let first = first.min_by_key(|part| part.start);
         let mut to_read = first.unwrap_or(end..end);
         // Short runs without sums are read together.
         let later = catalog.overlapping(color, to_read.end..end).filter(|run| unsummable_part(run).is_none());
         to_read.end = later.map(|run| run.first.max(to_read.end)).min().unwrap_or(end);
         let mut needed = start..to_read.start;
         let least = if let Wanted::SkipBefore(time) = query.wanted { Some(time) } else { None };
-        let may_match = |run: &&Run| run.max_time >= least;
+        let may_match = |run: &Run| run.max_time >= least;
         // A search ends within any whole run that has a match.
         if least.is_some()
             && let Some(run) =
@@ -87,7 +88,7 @@ impl Tier {
             needed.end = needed.end.min(run.last.above());
         }
         let runs = catalog.overlapping(color, needed).filter(may_match);
-        let mut runs: Vec<_> = runs.map(|run| (*run, catalog.files[&run.file].clone())).collect();
+        let mut runs: Vec<_> = runs.map(|run| (run, catalog.files[&run.file].clone())).collect();
         drop(catalog);
         runs.sort_by_key(|(run, _)| run.first);
         (runs, to_read)

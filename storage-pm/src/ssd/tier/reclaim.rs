@@ -29,7 +29,7 @@ impl Tier {
     /// `Full`: the disk is full and there was no spare file; blocks may already be freed. `Failed` is final.
     pub fn trim(&self, trim: &dyn Fn(Color) -> Option<SeqNum>) -> Result<Reclaimed, SsdError> {
         self.change(|state| {
-            let colors = self.catalog().colors();
+            let colors = Vec::from_iter(self.catalog().colors());
             self.note_trims(state, colors.iter().filter_map(|color| Some((*color, trim(*color)?))));
             let mut reclaimed = Reclaimed::default();
             while !state.trimmed.is_empty() {

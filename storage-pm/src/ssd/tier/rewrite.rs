@@ -216,7 +216,7 @@ impl Rewrite {
         };
         if let Err(SsdError::Source { color, number, .. }) = &result {
             // A block with valid checksums did not decode.
-            let runs: Vec<_> = tier.catalog().overlapping(*color, *number..number.above()).copied().collect();
+            let runs: Vec<_> = tier.catalog().overlapping(*color, *number..number.above()).collect();
             for run in runs {
                 tier.set_condition(run.file, Condition::Damaged);
             }
