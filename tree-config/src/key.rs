@@ -83,20 +83,6 @@ impl Key {
             Self::Access => Kind::Access,
         }
     }
-
-    /// The inclusive lower bound for a range scan over `kind`. It sorts after all keys of earlier kinds.
-    #[must_use]
-    pub fn lowest(kind: Kind) -> Self {
-        match kind {
-            Kind::Cluster => Self::Cluster,
-            Kind::Position => Self::Position(Position(0)),
-            Kind::Shard => Self::Shard(ShardId(0)),
-            Kind::Replica => Self::Replica(ReplicaId(0)),
-            Kind::Color => Self::Color(Color(0)),
-            Kind::ColorName => Self::ColorName(ColorName::lowest()),
-            Kind::Access => Self::Access,
-        }
-    }
 }
 
 impl fmt::Display for Key {
@@ -182,24 +168,6 @@ impl Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_lowest_key_of_a_kind_sorts_after_the_previous_kind() {
-        let kinds = [Kind::Cluster, Kind::Position, Kind::Shard, Kind::Replica, Kind::Color, Kind::ColorName];
-        let highest = [
-            Key::Cluster,
-            Key::Position(Position(u32::MAX)),
-            Key::Shard(ShardId(u32::MAX)),
-            Key::Replica(ReplicaId(u32::MAX)),
-            Key::Color(Color(u64::MAX)),
-            Key::ColorName(ColorName::new("\u{10ffff}").unwrap()),
-        ];
-        for (i, kind) in kinds.into_iter().enumerate() {
-            assert_eq!(Key::lowest(kind).kind(), kind);
-            assert!(Key::lowest(kind) <= highest[i]);
-            assert!(i == 0 || highest[i - 1] < Key::lowest(kind), "{kind:?}");
-        }
-    }
 
     #[test]
     fn a_value_belongs_only_under_its_own_key() {

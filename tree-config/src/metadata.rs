@@ -7,6 +7,7 @@
 use std::fmt;
 
 use async_trait::async_trait;
+use flexlog_protocol::{Color, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::key::{Key, Kind, Value};
@@ -187,6 +188,23 @@ pub trait Metadata: Send + Sync {
     /// # Errors
     /// As [`Metadata::get`].
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError>;
+
+    /// The ids of the colors on a shard, deleted ones included, ascending.
+    ///
+    /// # Errors
+    /// As [`Metadata::get`].
+    async fn colors_of(&self, shard: ShardId) -> Result<Vec<Color>, ReadError> {
+        let (mut colors, mut after) = (Vec::new(), None);
+        loop {
+            let page = self.list(Kind::Color, after.as_ref(), MAX_PAGE).await?;
+            let Some((last, _)) = page.entries.last() else { return Ok(colors) };
+            after = Some(last.clone());
+            colors.extend(page.entries.iter().filter_map(|(_, found)| match &found.value {
+                Value::Color(record) if record.shards.contains(&shard) => Some(record.color),
+                _ => None,
+            }));
+        }
+    }
 
     /// Applies all changes of a transaction if all its conditions hold. Returns its revision, which is the new version
     /// of every key that it put.

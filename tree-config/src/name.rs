@@ -85,11 +85,6 @@ impl ColorName {
         forms
     }
 
-    /// A lower bound for range scans. It is not a valid name.
-    pub(crate) fn lowest() -> Self {
-        Self(String::new())
-    }
-
     /// The name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {

@@ -21,9 +21,8 @@ use flexlog_storage_pm::device::dax::{Devdax, is_dax_folder};
 use flexlog_storage_pm::device::{AnyDevice, is_on_disk};
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
 use flexlog_storage_pm::{Closed, Intended, Mark, OpenError, Owner, ReplicaStore};
-use flexlog_tree_config::metadata::MAX_PAGE;
 use flexlog_tree_config::operations::{self, OperationError};
-use flexlog_tree_config::{IdentityRefusal, Kind, Metadata, Value};
+use flexlog_tree_config::{IdentityRefusal, Metadata};
 use rustix::io::Errno;
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -262,6 +261,7 @@ pub(crate) async fn open(
             return Err(StartError::MetadataBehind { path, metadata: what, lacks });
         }
     }
+    let level = crate::migrate::read_level(metadata).await?;
     for (index, replica, path, (StoreIdentity { id, opened }, nonce), core, mut store) in opened {
         operations::finish_open(metadata, replica, id, opened.saturating_sub(1), nonce).await?;
         if options.high_mark.is_none() && is_on_disk(path) {
@@ -276,6 +276,7 @@ pub(crate) async fn open(
         let member = member.with_recorder(Some(commit_file::recorder(path)));
         let mut member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));
         member.enable_tag_journal(JOURNAL_CHUNK_BYTES);
+        member.set_level(level);
         if let Some(warning) = ssd_warning(options, replica, path) {
             member.add_warning(warning);
         }
@@ -359,20 +360,11 @@ pub async fn nameless_colors<'a>(
     shard: ShardId,
     logs: &[Log<'a>],
 ) -> Result<BTreeMap<Color, &'a Path>, OperationError> {
-    let of = |(path, core): &Log<'a>| core.numbered_colors().map(|color| (color, *path)).collect::<Vec<_>>();
-    let mut colors: BTreeMap<Color, &Path> = logs.iter().flat_map(of).collect();
-    let mut after = None;
-    while !colors.is_empty() {
-        let page = metadata.list(Kind::Color, after.as_ref(), MAX_PAGE).await?;
-        let Some((last, _)) = page.entries.last() else { break };
-        after = Some(last.clone());
-        for (_, found) in &page.entries {
-            if let Value::Color(record) = &found.value
-                && record.shards.contains(&shard)
-            {
-                colors.remove(&record.color);
-            }
-        }
+    let named = metadata.colors_of(shard).await?;
+    let mut colors: BTreeMap<Color, &Path> = BTreeMap::new();
+    for (path, core) in logs {
+        let nameless = core.numbered_colors().filter(|color| named.binary_search(color).is_err());
+        colors.extend(nameless.map(|color| (color, *path)));
     }
     // A log that lags may still have forgotten colors. Any color created since then numbers in a later epoch.
     if let Some(cluster) = operations::cluster(metadata).await?.filter(|cluster| cluster.forgotten() > 0) {

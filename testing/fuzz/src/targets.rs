@@ -11,6 +11,7 @@ use flexlog_protocol::wire::LinkFrame;
 use flexlog_replica::fuzz as replica;
 use flexlog_storage_pm::fuzz as area;
 use flexlog_storage_pm::ssd::fuzz as ssd;
+use flexlog_tree_config::stores::journal::fuzz as metadata;
 
 use crate::{planted, wire};
 
@@ -36,6 +37,7 @@ const TARGETS: &[Target] = &[
     Target::new("ssd-file", ssd::file, ssd::file_seeds),
     Target::new("ssd-manifest", ssd::manifest, ssd::manifest_seeds),
     Target::new("replica-checkpoint", replica::checkpoint, replica::checkpoint_seeds),
+    Target::new("metadata-block", metadata::block, metadata::block_seeds),
     Target::new("kafka-request", kafka_requests, kafka::request_seeds),
     // A batch may expand to 32 MiB, in a vector that doubles.
     Target { max_allocation: 64 << 20, ..Target::new("kafka-batch", kafka::batch, kafka::batch_seeds) },

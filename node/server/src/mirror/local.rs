@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use flexlog_protocol::ShardId;
+use flexlog_protocol::{Color, ShardId};
 use flexlog_tree_config::{CommitError, Key, Kind, Metadata, Page, ReadError, Revision, Transaction, Versioned, Watch};
 
 use super::Mirror;
@@ -18,7 +18,7 @@ struct Local {
 }
 
 impl Mirror {
-    /// A store that may be stale. Its listings may omit the live colors that are not on `shard`.
+    /// A store that may be stale. Its listings may omit the live colors that have no setting or are not on `shard`.
     pub(crate) fn store(self: &Arc<Self>, shard: Option<ShardId>) -> Arc<dyn Metadata> {
         Arc::new(Local { mirror: Arc::clone(self), shard })
     }
@@ -39,6 +39,10 @@ impl Metadata for Local {
             tokio::task::yield_now().await;
         }
         Ok(self.mirror.copy.state().list_for(self.shard, kind, after, limit.min(PAGE)))
+    }
+
+    async fn colors_of(&self, shard: ShardId) -> Result<Vec<Color>, ReadError> {
+        Ok(self.mirror.copy.state().colors_of(shard))
     }
 
     async fn commit(&self, _: Transaction) -> Result<Revision, CommitError> {

@@ -25,6 +25,8 @@ use crate::mirror::WATCH_TIMEOUT;
 /// The most colors in one page of the list, and the size at which it ends earlier: each has its replicas' addresses.
 const COLORS_PER_PAGE: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
+/// The most colors in each cache. A full one starts again.
+const MAX_CACHED: usize = 28_000;
 
 /// The reason why requests for a color are refused.
 pub(super) enum NotServed {
@@ -116,7 +118,7 @@ impl Catalog {
     }
 
     /// The process's own copy of the metadata, which is at least as new as [`Catalog::applied`]. Its listings may omit
-    /// the live colors that are not on this server's shard.
+    /// the live colors that have no setting or are not on this server's shard.
     pub(super) fn local(&self) -> &dyn Metadata {
         &*self.local
     }
@@ -248,7 +250,11 @@ impl Catalog {
         }
         let Some(record) = self.finder.any_version(color).await? else { return Ok(Rc::default()) };
         let shards: Rc<[ShardId]> = record.shards.into();
-        self.color_shards.borrow_mut().insert(color, Rc::clone(&shards));
+        let mut cached = self.color_shards.borrow_mut();
+        if cached.len() >= MAX_CACHED {
+            cached.clear();
+        }
+        cached.insert(color, Rc::clone(&shards));
         Ok(shards)
     }
 
@@ -263,7 +269,11 @@ impl Catalog {
     /// Checks that a color is served here, and caches that. The record must be current.
     pub(super) fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
         self.check_record(record)?;
-        self.served.borrow_mut().insert(record.color);
+        let mut served = self.served.borrow_mut();
+        if served.len() >= MAX_CACHED {
+            served.clear();
+        }
+        served.insert(record.color);
         Ok(())
     }
 

@@ -108,7 +108,7 @@ impl Keys {
     pub(super) fn range(&self, kind: Kind, after: Option<&Key>) -> (Vec<u8>, Vec<u8>) {
         let start = self.start(kind);
         let from = match after {
-            Some(after) if *after >= Key::lowest(kind) => {
+            Some(after) if after.kind() >= kind => {
                 let mut from = self.of(after);
                 from.push(0);
                 from
@@ -163,7 +163,7 @@ mod tests {
             let (from, to) = keys.range(kind, after.as_ref());
             let inside = from <= keys.of(&a) && keys.of(&a) < to;
             // An `after` below the kind's lower bound excludes no key of that kind.
-            let above = after.as_ref().is_none_or(|after| *after < Key::lowest(kind) || a > *after);
+            let above = after.as_ref().is_none_or(|after| after.kind() < kind || a > *after);
             prop_assert_eq!(inside, a.kind() == kind && above);
         }
     }

@@ -1,4 +1,4 @@
-//! The metadata journal file, format 3: layout, appends and crash recovery.
+//! The metadata journal file, formats 3 and 10: layout, appends and crash recovery.
 //!
 //! Lines of text, each `crc json\n`: eight hex digits of CRC32C over the JSON, a space, the JSON without line breaks.
 //!
@@ -8,7 +8,10 @@
 //! | 2 … E + 1 | `[key, version, value]`: the state at revision R, in order of the keys |
 //! | every other | `{"revision":N,"durable":D,"put":[[key, value], …],"delete":[key, …]}`: one transaction each, N contiguous from R + 1 |
 //!
-//! The first E + 1 lines are synced before the file is renamed into place, so a crash cannot damage them. Transactions
+//! Format 10 is for many records. It has the E entries in fewer lines: each is a string with a
+//! [block](flexlog_protocol::table::Block) of [`State`] in Base64.
+//!
+//! The lines of the state are synced before the file is renamed into place, so a crash cannot damage them. Transactions
 //! are appended in batches, and a crash may persist any part of a batch. `durable` is the file length known to be
 //! durable when the line was written, so an invalid line below the highest `durable` of any valid line is reported as
 //! corruption. At or above that offset, an invalid line is a torn write if it lacks its newline or has a zeroed cell
@@ -24,13 +27,16 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use flexlog_protocol::Versions;
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::disk::private;
 use flexlog_protocol::disk::space::{self, Space};
 use serde::{Deserialize, Serialize};
 
 use super::error::OpenError;
-use super::packed::{Packed, PackedTransaction};
+use super::packed::PackedTransaction;
 use super::state::State;
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
@@ -39,6 +45,8 @@ use crate::transaction::Transaction;
 
 const _: () = assert!(FORMATS.oldest == FORMATS.newest, "a journal of an older format is rewritten when it is opened");
 
+/// The format of a journal whose state is in blocks. Its records are of [`FORMAT_VERSION`].
+const BLOCKS_FORMAT: u32 = 10;
 /// The smallest aligned unit that a device writes: a cache line of persistent memory. Sectors and pages are multiples
 /// of it.
 const CELL_BYTES: usize = 64;
@@ -115,35 +123,51 @@ pub(in crate::stores) fn push_transaction(
     push(to, &Line { revision, durable, put, delete: transaction.deletes.iter().collect() })
 }
 
-/// The size of this entry in a snapshot, in bytes.
-pub(super) fn entry_bytes(key: &Key, version: Revision, value: &Packed) -> u64 {
-    // Cannot fail: the target is memory, and all records serialize to JSON.
-    line_of(&(key, version, value)).map_or(0, |line| line.len() as u64)
-}
-
 fn line_of(json: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut line = Vec::with_capacity(256);
     push(&mut line, json).map(|()| line)
 }
 
-fn header_of(state: &State) -> io::Result<Vec<u8>> {
-    line_of(&Header { format: FORMAT_VERSION, revision: state.revision(), entries: state.len() })
-}
-
 /// The lines of a journal that holds only a snapshot of `state`.
 pub(in crate::stores) fn snapshot_lines(state: &State) -> impl Iterator<Item = io::Result<Vec<u8>>> {
-    std::iter::once(header_of(state)).chain(state.entries().map(|entry| line_of(&entry)))
+    let has_blocks = state.is_saved_in_blocks();
+    let format = if has_blocks { BLOCKS_FORMAT } else { FORMAT_VERSION };
+    let header = line_of(&Header { format, revision: state.revision(), entries: state.len() });
+    let blocks = state.blocks().take_while(move |_| has_blocks).map(|block| line_of(&BASE64.encode(block.as_bytes())));
+    let text = state.entries().take_while(move |_| !has_blocks).map(|(key, it)| line_of(&(key, it.version, it.value)));
+    std::iter::once(header).chain(blocks).chain(text)
 }
 
 /// The length of those lines in bytes.
+#[cfg(feature = "raft")]
 pub(in crate::stores) fn snapshot_bytes(state: &State) -> io::Result<u64> {
-    Ok(header_of(state)?.len() as u64 + state.live_bytes())
+    write_snapshot(state, &mut io::sink())
 }
 
 /// Writes those lines, and returns their length.
 pub(in crate::stores) fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<u64> {
-    snapshot_lines(state).try_for_each(|line| to.write_all(&line?))?;
-    snapshot_bytes(state)
+    snapshot_lines(state).try_fold(0, |bytes, line| {
+        let line = line?;
+        to.write_all(&line).map(|()| bytes + line.len() as u64)
+    })
+}
+
+/// Adds the entries in a line of a snapshot of this format to `state`.
+fn restore(state: &mut State, format: u32, piece: &[u8]) -> Result<(), String> {
+    if format == BLOCKS_FORMAT {
+        let block = BASE64.decode(parse::<&str>(piece)?).ok();
+        return block.and_then(|block| state.restore_block(&block)).ok_or_else(|| "its records are invalid".to_owned());
+    }
+    let (key, version, value): (Key, Revision, Value) = parse(piece)?;
+    if !value.belongs_under(&key) || version > state.revision() {
+        return Err(format!("it holds a record that does not belong under {key}"));
+    }
+    value.check().map_err(|why| why.to_string())?;
+    if state.version(&key).is_some() {
+        return Err(format!("it repeats {key}"));
+    }
+    state.restore(&key, version, &value);
+    Ok(())
 }
 
 /// Replays the bytes of the journal `file`. Returns the state and the length of the valid prefix. The caller must
@@ -159,25 +183,23 @@ pub(in crate::stores) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64),
     // Check the version first: a newer format may change everything else in this line.
     let format = first.get("flexlog-metadata").and_then(serde_json::Value::as_u64);
     let format = format.ok_or_else(|| damage(1, "it is not the first line of a metadata journal".to_owned()))?;
-    let known = FORMATS.check(u32::try_from(format).unwrap_or(u32::MAX));
+    let format = u32::try_from(format).unwrap_or(u32::MAX);
+    let known =
+        if format < BLOCKS_FORMAT { FORMATS } else { Versions::new(FORMATS.oldest, BLOCKS_FORMAT) }.check(format);
     known.map_err(|source| OpenError::UnknownFormat { file: file.to_owned(), source })?;
     let header: Header = serde_json::from_value(first).map_err(|e| damage(1, e.to_string()))?;
 
     let mut state = State::at(header.revision);
-    for number in (2..).take(header.entries) {
-        let (key, version, value): (Key, Revision, Value) =
-            required().and_then(parse).map_err(|why| damage(number, why))?;
-        if !value.belongs_under(&key) || version > header.revision {
-            return Err(damage(number, format!("it holds a record that does not belong under {key}")));
-        }
-        value.check().map_err(|why| damage(number, why.to_string()))?;
-        state.restore(&key, version, &value);
+    let mut next = 2;
+    while state.len() < header.entries {
+        required().and_then(|piece| restore(&mut state, format, piece)).map_err(|why| damage(next, why))?;
+        next += 1;
     }
     if state.len() != header.entries {
-        return Err(damage(1, format!("it announces {} entries, but some are duplicates", header.entries)));
+        return Err(damage(1, format!("it announces {} entries, but there are {}", header.entries, state.len())));
     }
 
-    for (number, piece) in (header.entries + 2..).zip(pieces) {
+    for (number, piece) in (next..).zip(pieces) {
         match parse(piece) {
             Ok(line) => apply(&mut state, line).map_err(|why| damage(number, why))?,
             Err(why) if durable(&bytes[good..], b"{\"revision\":") > good as u64 => {
@@ -265,6 +287,8 @@ pub(in crate::stores) struct Journal {
     file: File,
     /// The length of its lines in bytes. Between appends, the whole file is durable.
     size: u64,
+    /// Its length when it was written as a whole, if this process did that.
+    pub(super) compacted_size: u64,
     spare: PathBuf,
     /// The bytes that both it and the spare are known to have allocated.
     allocated: u64,
@@ -297,6 +321,7 @@ impl Journal {
         Self {
             file,
             size,
+            compacted_size: 0,
             spare,
             allocated: 0,
             #[cfg(test)]
@@ -326,10 +351,13 @@ impl Journal {
         }
     }
 
-    /// Whether it should be replaced by a snapshot of `live_bytes`: at twice that size, or sooner if it cannot grow.
-    /// It is never due without space for a copy.
-    pub(in crate::stores) fn is_compaction_due(&self, live_bytes: u64) -> bool {
-        let is_wanted = self.size > (2 * live_bytes).max(MIN_COMPACTION_BYTES)
+    /// Whether it should be replaced by a snapshot of `state`: at twice that size, or sooner if it cannot grow. A start
+    /// reads transactions much more slowly than blocks, so those allow half as many. It is never due without space for
+    /// a copy.
+    pub(in crate::stores) fn is_compaction_due(&self, state: &State) -> bool {
+        let live_bytes = state.live_bytes().max(self.compacted_size);
+        let max_bytes = live_bytes + if state.is_saved_in_blocks() { live_bytes / 2 } else { live_bytes };
+        let is_wanted = self.size > max_bytes.max(MIN_COMPACTION_BYTES)
             || (self.lacks_headroom() && self.size > live_bytes + MIN_COMPACTION_BYTES);
         is_wanted && may_allocate(Space::of(&self.file), missing_bytes(self.spare.metadata(), self.size))
     }

@@ -113,7 +113,9 @@ impl Folder {
         let size = write(&mut writer)?;
         let spare = writer.into_inner()?;
         file::end_at(&spare, size)?;
-        Ok(Journal::new(spare, size, self.spare()))
+        let mut journal = Journal::new(spare, size, self.spare());
+        journal.compacted_size = size;
+        Ok(journal)
     }
 
     /// Installs the journal from [`Folder::write_next`]. After an error, either journal may be the one that survives a

@@ -8,9 +8,13 @@
 //! The folder must be on a local disk. An exclusive lock on the file `lock` restricts it to one process. Dropping the
 //! store commits the queued transactions and then releases the lock.
 
+#[cfg(test)]
+mod block_tests;
 mod error;
 pub(super) mod file;
 pub(super) mod folder;
+#[cfg(any(flexlog_fuzz, clippy))]
+pub mod fuzz;
 mod local_copy;
 #[cfg(test)]
 mod monotonic_tests;

@@ -1,46 +1,123 @@
-//! Records and transactions as they are kept in memory. A decoded color with labels takes ten times the space.
+//! Records and transactions as they are kept in memory. A decoded color takes twenty times the space.
 
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use flexlog_protocol::api::Retention;
 use flexlog_protocol::{Color, ShardId};
+use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
+use crate::name::ColorName;
+use crate::record::{ColorRecord, More};
 use crate::transaction::Transaction;
 
-/// A [`Value`], with the same JSON. Clones share their memory.
+/// A [`Value`] in its binary form, with the same JSON. Clones share their memory.
 #[derive(Clone, Debug)]
-pub(in crate::stores) enum Packed {
-    Name(Color),
-    Json {
-        /// Set for a color that is not deleted, and has one shard.
-        only_shard: Option<ShardId>,
-        text: Arc<RawValue>,
-    },
+pub(in crate::stores) struct Packed(pub(super) Arc<[u8]>);
+
+/// The binary form, in `postcard`'s encoding. Snapshots of format 10 hold it, so its variants and fields must stay.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Form<'a> {
+    /// A color without retention, labels or any other setting.
+    Plain(#[serde(borrow)] Narrow<'a>),
+    Configured(#[serde(borrow)] Narrow<'a>),
+    Name(u64),
+    Json(&'a str),
 }
 
-#[expect(clippy::expect_used, reason = "every record has a JSON form, and the text comes from no other source")]
-impl Packed {
-    pub(in crate::stores) fn new(value: &Value) -> Self {
-        let only_shard = match value {
-            Value::ColorName(color) => return Self::Name(*color),
-            Value::Color(record) if record.width == 1 && !record.is_tombstone() => record.shards.first().copied(),
-            _ => None,
-        };
-        Self::Json { only_shard, text: serde_json::value::to_raw_value(value).expect("a record is JSON").into() }
+/// A color that is not deleted, and has one shard.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Narrow<'a> {
+    pub(super) shard: u32,
+    color: u64,
+    name: &'a str,
+    retention: [Option<NonZeroU64>; 2],
+    creator: Option<u64>,
+    /// The other optional fields as JSON, or nothing.
+    more: &'a str,
+}
+
+impl Narrow<'_> {
+    fn record(&self) -> Option<ColorRecord> {
+        let [max_age_secs, max_bytes] = self.retention;
+        let more = if self.more.is_empty() { More::new() } else { serde_json::from_str(self.more).ok()? };
+        let record = ColorRecord::new(Color(self.color), ColorName::new(self.name).ok()?, vec![ShardId(self.shard)]);
+        let record = ColorRecord { retention: Retention { max_age_secs, max_bytes }, more, ..record };
+        Some(if self.creator.is_some() { record.with_creator(self.creator) } else { record })
+    }
+}
+
+impl<'a> Form<'a> {
+    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
     }
 
-    pub(super) fn unpack(&self) -> Value {
+    /// Whether the bytes are those of a [`Form::Plain`].
+    pub(super) fn is_plain(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&0)
+    }
+
+    pub(super) fn narrow(&self) -> Option<&Narrow<'a>> {
+        if let Self::Plain(narrow) | Self::Configured(narrow) = self { Some(narrow) } else { None }
+    }
+
+    pub(super) fn value(&self) -> Option<Value> {
         match self {
-            Self::Name(color) => Value::ColorName(*color),
-            Self::Json { text, .. } => serde_json::from_str(text.get()).expect("a record's JSON can be read"),
+            Self::Plain(narrow) | Self::Configured(narrow) => narrow.record().map(Value::Color),
+            Self::Name(color) => Some(Value::ColorName(Color(*color))),
+            Self::Json(text) => serde_json::from_str(text).ok(),
         }
     }
 
-    pub(super) fn only_shard(&self) -> Option<ShardId> {
-        if let Self::Json { only_shard, .. } = self { *only_shard } else { None }
+    /// Whether it is a valid record for `key`.
+    pub(super) fn is_valid_under(mut self, key: &Key) -> bool {
+        if let Self::Plain(narrow) = &mut self {
+            // Any creator is valid, and decoding one would take most of the time.
+            narrow.creator = None;
+        }
+        self.value().is_some_and(|value| value.belongs_under(key) && value.check().is_ok())
+    }
+}
+
+#[expect(clippy::expect_used, reason = "every record has both forms, and stored bytes are checked when they are read")]
+impl Packed {
+    pub(in crate::stores) fn new(value: &Value) -> Self {
+        let text;
+        let form = match value {
+            Value::ColorName(color) => Form::Name(color.0),
+            Value::Color(record @ ColorRecord { color, owner, width: 1, shards, retention, .. })
+                if *owner == color.owner() && shards.len() == 1 =>
+            {
+                let creator = record.creator();
+                let more = record.more.iter().filter(|(name, _)| creator.is_none() || *name != "creator");
+                let more = BTreeMap::from_iter(more);
+                text = (!more.is_empty()).then(|| serde_json::to_string(&more).expect("a record is JSON"));
+                let narrow = Narrow {
+                    shard: shards[0].0,
+                    color: color.0,
+                    name: record.name.as_str(),
+                    retention: [retention.max_age_secs, retention.max_bytes],
+                    creator,
+                    more: text.as_deref().unwrap_or_default(),
+                };
+                if text.is_none() && retention.is_unlimited() { Form::Plain(narrow) } else { Form::Configured(narrow) }
+            }
+            _ => Form::Json(&serde_json::to_string(value).expect("a record is JSON")),
+        };
+        Self(postcard::to_vec(&form).expect("memory has space for a record").into())
+    }
+
+    pub(super) fn unpack(&self) -> Value {
+        Self::value_of(&self.0)
+    }
+
+    pub(super) fn value_of(bytes: &[u8]) -> Value {
+        Form::decode(bytes).and_then(|form| form.value()).expect("a packed record can be read")
     }
 }
 
@@ -52,9 +129,11 @@ impl From<Packed> for Value {
 
 impl Serialize for Packed {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Name(color) => Value::ColorName(*color).serialize(serializer),
-            Self::Json { text, .. } => text.serialize(serializer),
+        match Form::decode(&self.0) {
+            Some(Form::Json(text)) => {
+                serde_json::from_str::<&RawValue>(text).map_err(S::Error::custom)?.serialize(serializer)
+            }
+            _ => self.unpack().serialize(serializer),
         }
     }
 }

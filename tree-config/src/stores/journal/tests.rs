@@ -60,7 +60,7 @@ fn contents(store: &Embedded) -> Contents {
     inner
         .state
         .entries()
-        .map(|(key, version, value)| match (key, value.unpack()) {
+        .map(|(key, Versioned { version, value })| match (key, value) {
             (Key::ColorName(name), Value::ColorName(color)) => (name.to_string(), (color.0, version.0)),
             other => panic!("{other:?}"),
         })

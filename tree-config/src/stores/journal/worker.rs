@@ -126,7 +126,7 @@ impl Worker {
         }
         let inner = self.shared.read();
         self.compact_above = 0;
-        if inner.stopped.is_some() || !self.journal.is_compaction_due(inner.state.live_bytes()) {
+        if inner.stopped.is_some() || !self.journal.is_compaction_due(&inner.state) {
             return;
         }
         // Holding the read lock blocks no reader, because this thread is the only writer.

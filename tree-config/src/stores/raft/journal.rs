@@ -4,7 +4,7 @@
 //! | part | what it is |
 //! |---|---|
 //! | line 1 | `{"flexlog-metadata":6,"group":G,"id":I,"vote":…,"snapshot":…,"bytes":B,"tenures":…}` |
-//! | the next B bytes | the snapshot: a whole journal of format 3 |
+//! | the next B bytes | the snapshot: a whole journal of format 3 or 10 |
 //! | every other line | `{"durable":D,"change":…,"marks":…}`: a vote, entries or a truncation, and [`Marks`] |
 //!
 //! It has the same file name as an unreplicated journal, so one rename converts a folder, and older programs refuse it.

@@ -337,7 +337,7 @@ impl Storage {
                 let mut disk = parts.disk.lock();
                 let (folder, journal) = disk.as_mut()?;
                 let written = write(&parts, folder, journal);
-                let is_due = journal.is_compaction_due(parts.contents.lock().snapshot.live_bytes());
+                let is_due = journal.is_compaction_due(&parts.contents.lock().snapshot);
                 parts.progress.send_modify(|progress| progress.is_due = is_due);
                 disk.take_if(|_| matches!(written, Err(Failure::Final(_))));
                 Some(written)
