@@ -1,12 +1,11 @@
 //! Executes the steps of the cleaner's turns, through a client with a node's rights.
 
 use std::cell::{Cell, RefCell};
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flexlog_client::{Client, Event, Log, PrevOutcome};
+use flexlog_client::{Client, Event, Log, PrevOutcome, Subscription};
 use flexlog_engine::cleaner::{MAX_KEYS, Observation, Progress, Segment, Step, Turn};
 use flexlog_protocol::compaction::HORIZON_LABEL;
 use flexlog_protocol::quota::{KAFKA_LEADER_TAG, KEY_PREFIX, PRODUCER_PREFIX, producer_of_state};
@@ -159,10 +158,15 @@ impl Runner {
         };
         let passes = progress.passes();
         let mut turn = Turn::new(job.policy.clone(), progress, seen, Uuid::new_v4().as_u128(), MAX_KEYS);
-        let mut is_confirmed = false;
+        let (mut is_confirmed, mut paused) = (false, None);
         while (job.is_wanted)() {
             match turn.step(now()) {
-                Step::Read(numbers) => self.read(&log, &mut job, &mut turn, numbers).await?,
+                Step::Read(numbers) => {
+                    // A sweep pauses for each removal. A new subscription would read a whole window again.
+                    let continued = paused.take().filter(|(_, next)| *next == numbers.start);
+                    let mut events = continued.map_or_else(|| log.subscribe(numbers.start), |(events, _)| events);
+                    paused = self.read(&mut events, &mut job, &mut turn, numbers.end).await?.map(|next| (events, next));
+                }
                 Step::Announce(below) => self.announce(&job, below).await?,
                 Step::Remove(removal) => {
                     // This server may not have learned yet that the policy had ended before these records came.
@@ -191,24 +195,24 @@ impl Runner {
         Err(TurnError::Unwanted)
     }
 
+    /// Passes the records below `end` to the turn. If that stops early, returns the number at which `events` continue.
     async fn read(
         &self,
-        log: &Log,
+        events: &mut Subscription,
         job: &mut Job<'_>,
         turn: &mut Turn,
-        numbers: Range<SeqNum>,
-    ) -> Result<(), TurnError> {
-        let mut events = log.subscribe(numbers.start);
+        end: SeqNum,
+    ) -> Result<Option<SeqNum>, TurnError> {
         let mut slice = 0;
         loop {
             let Ok(Some(event)) = timeout(READ_TIMEOUT, events.next()).await else {
                 return Err(TurnError::failed("its replicas deliver no records: check them with `flexlog status`"));
             };
             let (number, record) = match event.map_err(TurnError::failed)? {
-                Event::Record { number, record } if number < numbers.end => (number, record),
-                Event::Progress { upto } if upto < numbers.end => continue,
+                Event::Record { number, record } if number < end => (number, record),
+                Event::Progress { upto } if upto < end => continue,
                 Event::Trimmed { .. } => continue,
-                Event::Record { .. } | Event::Progress { .. } => return Ok(()),
+                Event::Record { .. } | Event::Progress { .. } => return Ok(None),
             };
             let cost = record.stored_len() as u64 + RECORD_COST;
             job.budget = job.budget.checked_sub(cost).ok_or(TurnError::TooLong)?;
@@ -221,7 +225,7 @@ impl Runner {
                 turn.defer(number, &record);
             }
             if !continues {
-                return Ok(());
+                return Ok(Some(number.above()));
             }
             slice += cost;
             if slice >= SLICE_BYTES {
