@@ -1,12 +1,14 @@
-//! `size`: what colors cost on three `serve` nodes as they grow in number. Each color has one record. Another release
-//! and NATS's streams grow in the same run, as far as they get.
+//! `size`: what colors cost on three `serve` nodes as they grow in number. Each color has one record with a tag.
+//! Another release and NATS's streams grow in the same run, as far as they get.
+
+mod idle;
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flexlog_client::{Client, ColorInfo, NextOutcome, SeqNum};
+use flexlog_client::{Client, ColorInfo, NextOutcome, SeqNum, Tag};
 use flexlog_testkit::Endpoint;
 use flexlog_testkit::group::Group;
 use futures::future::try_join_all;
@@ -43,6 +45,9 @@ pub(crate) struct SizeArgs {
     /// At each size, back all colors up, restore them into a new cluster, and compare the two.
     #[arg(long)]
     backup: bool,
+    /// At the last size, use the cluster lightly for at least this long: a writer, a backup, creations and deletions.
+    #[arg(long, value_name = "SECONDS")]
+    light_use: Option<u64>,
     /// Also create this many colors at once in a new cluster, beside appends to existing ones.
     #[arg(long, value_name = "COLORS")]
     burst: Option<usize>,
@@ -58,6 +63,8 @@ const NODES: usize = 3;
 const IN_FLIGHT: usize = 64;
 /// The most colors that are deleted at the end.
 const DELETED: usize = 10_000;
+/// The tag of each record.
+const TAG: &str = "state";
 
 type Row = Vec<(&'static str, f64)>;
 
@@ -150,7 +157,7 @@ fn launch(args: &SizeArgs, program: Option<&Path>) -> Outcome<Nodes> {
 }
 
 async fn write_to(client: &Client, nth: usize) -> Outcome<()> {
-    Ok(client.color(&name_of(nth)).await?.append("x").await.map(drop)?)
+    Ok(client.color(&name_of(nth)).await?.tag(Tag::new(TAG)?).append("x").await.map(drop)?)
 }
 
 async fn delete(client: &Client, nth: usize) -> Outcome<()> {
@@ -203,13 +210,19 @@ async fn of_nodes(args: &SizeArgs, program: Option<&Path>, limit: Duration) -> O
     let (mut rows, count) = (Vec::<Row>::new(), Cell::new(0));
     for &size in &args.colors {
         let create = async |(): &mut (), nth| write_to(&client, nth).await;
+        let first = count.get();
         let created = in_flight([(); IN_FLIGHT], (&count, size), limit, create).await?;
         let mut row = vec![("colors", count.get() as f64), ("created/s", created)];
+        row.extend(idle::rest(&nodes).await?);
+        row.extend(idle::conditional_appends(&client, first, count.get()).await?);
         row.extend(measure(args, &nodes, count.get()).await?);
         rows.push(row);
         if count.get() < size {
             break;
         }
+    }
+    if let Some((seconds, row)) = args.light_use.zip(rows.last_mut()) {
+        row.extend(idle::light_use(&nodes, count.get(), &args.tmpfs, Duration::from_secs(seconds)).await?);
     }
     let delete = async |(): &mut (), nth| delete(&client, nth).await;
     let deleted = in_flight([(); IN_FLIGHT], (&Cell::new(0), count.get().min(DELETED)), limit, delete).await?;

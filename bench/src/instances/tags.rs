@@ -38,6 +38,7 @@ pub(super) async fn measure(args: &InstancesArgs, report: &mut Report) -> Outcom
         let rig = Rig::start(args, report).await?;
         let written = later_appends(&rig, args, report, "without tags").await?;
         report.add("without tags: seconds of a restart", restart(&rig).await?);
+        cost_in_batches(&rig, report).await?;
         written
     };
 
@@ -59,6 +60,26 @@ pub(super) async fn measure(args: &InstancesArgs, report: &mut Report) -> Outcom
     for (batch, first) in (0..batches).zip(&firsts).skip(1).step_by(firsts.len().div_ceil(SAMPLES)) {
         log.tag(tag(batch * TAGS_PER_BATCH)?).append_after(Some(*first), "again").await?;
     }
+    Ok(())
+}
+
+/// The nodes' processor time for a batched record of 100 bytes, with eight of 8,000 tags and with none.
+async fn cost_in_batches(rig: &Rig, report: &mut Report) -> Outcome<()> {
+    let (log, mut micros) = (rig.log().await?, [f64::MAX; 2]);
+    for _ in 0..3 {
+        for ((tags, batches), lowest) in [(0, 500), (TAGS_PER_RECORD, 100)].into_iter().zip(&mut micros) {
+            let tags_of = |nth| (0..tags).map(move |kind| Tag::new(format!("t{kind}-{nth}")));
+            let record = |nth| Ok(Record::with_tags(vec![b'x'; 100], tags_of(nth).collect::<Result<_, _>>()?)?);
+            let batch: Vec<Record> = (0..1000).map(record).collect::<Outcome<_>>()?;
+            let before = rig.cpu_s()?;
+            for _ in 0..batches {
+                log.append_batch(batch.clone()).await?;
+            }
+            *lowest = lowest.min((rig.cpu_s()? - before) * 1e3 / f64::from(batches));
+        }
+    }
+    report.add("processor µs of a batched record", micros[0]);
+    report.add("the same with 8 tags", micros[1]);
     Ok(())
 }
 
