@@ -58,7 +58,7 @@ async fn nothing_remains_but_their_positions_stay_safe() {
     assert_eq!(operations::tombstones(&Embedded::open(folder.path().join("metadata")).unwrap()).await, Ok(Vec::new()));
     let (store, recovered) = inspect::recover(&folder.path().join("replica-1")).unwrap();
     let (replica, _) = Replica::restore(store.replica, flexlog_protocol::ShardId(1), recovered).unwrap();
-    assert!(replica.colors().count() <= 2, "{:?}", replica.summary());
+    assert!(replica.colors_from(Color(0)).count() <= 2, "{:?}", replica.summary());
     let verified = flexlog_testkit::run(flexlog(&["verify"], folder.path()), b"");
     assert!(verified.status.success(), "{verified:?}");
     assert_eq!(Server::spawn(up()).unwrap().run(&["read", "c"]), "next\n");

@@ -8,6 +8,11 @@ use super::*;
 /// More than two chunks of a journal, a snapshot or an image.
 const TAGS: usize = 16_384;
 
+/// A long tag that shares little with its neighbors.
+fn name_of(nth: usize) -> String {
+    format!("{nth:05}{:059}", 0)
+}
+
 fn has_journal(replica: &Path) -> bool {
     let mut files = std::fs::read_dir(replica.join("ssd")).into_iter().flatten().flatten();
     files.any(|file| file.path().extension().is_some_and(|it| it == "journal"))
@@ -18,7 +23,7 @@ async fn tags_are_limited_by_their_budget_and_survive_in_a_journal() {
     let Some(first) = Up::start(&["--replicas", "3", "--tag-memory", "2MiB"]) else { return };
     let (data, user) = (first.data(), first.nobody());
     let log = user.client().await.color("keys").await.unwrap();
-    let tags: Vec<_> = (0..TAGS).map(|at| Tag::new(format!("{at:064}")).unwrap()).collect();
+    let tags: Vec<_> = (0..TAGS).map(|at| Tag::new(name_of(at)).unwrap()).collect();
     for batch in tags.chunks(2048) {
         log.append_batch(batch.chunks(64).map(|tags| Record::with_tags("", tags.to_vec()).unwrap())).await.unwrap();
     }
@@ -43,7 +48,7 @@ async fn tags_are_limited_by_their_budget_and_survive_in_a_journal() {
     let Some(second) = Up::start(&["--replicas", "1"]) else { return };
     second.nobody().run(&format!("restore {}", backups.display()));
     for user in [user, second.nobody()] {
-        user.run_with(&format!("append keys --tag another --if-last {:064}=1.100", 6400), "line\n");
+        user.run_with(&format!("append keys --tag another --if-last {}=1.100", name_of(6400)), "line\n");
         let log = user.client().await.color("keys").await.unwrap();
         assert_eq!(log.tags_in_use().await.unwrap(), TAGS as u64 + 1);
     }

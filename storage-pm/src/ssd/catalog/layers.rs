@@ -122,8 +122,8 @@ mod tests {
             payload: 1 << nth,
             max_time: UnixNanos::from_raw(u64::from(nth) << 58),
             records: u32::MAX >> nth,
-            may_have_tags: nth % 2 == 0,
-            is_summable: nth % 3 == 0,
+            may_have_tags: nth.is_multiple_of(2),
+            is_summable: nth.is_multiple_of(3),
         };
         let mut all = Layers::default();
         for count in (1..=12).chain((1..12).rev()) {

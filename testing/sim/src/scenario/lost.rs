@@ -81,6 +81,9 @@ fn failovers_beside_a_lost_shard(play: &mut Play<'_>) -> Checked {
         play.position_dies(place);
         promised_by(Invariant::LostShardStopsNoOther, other_colors_are_served(play))?;
     }
+    // It would end the epoch of a wide color without that shard's numbers.
+    let waits = play.stays(1, "the root knows that a shard is missing", |w| !w.counts_at(ROOT));
+    promised_by(Invariant::AlikeBelowStable, waits)?;
     replicas.into_iter().for_each(|replica| play.returns(replica));
     play.until("the root numbers all colors again", |w| w.counts_at(ROOT))?;
     play.all_serve()

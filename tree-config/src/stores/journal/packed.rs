@@ -75,7 +75,7 @@ impl<'a> Form<'a> {
     }
 
     /// Whether it is a valid record for `key`.
-    pub(super) fn is_valid_under(mut self, key: &Key) -> bool {
+    pub(super) fn belongs_under(mut self, key: &Key) -> bool {
         if let Self::Plain(narrow) = &mut self {
             // Any creator is valid, and decoding one would take most of the time.
             narrow.creator = None;

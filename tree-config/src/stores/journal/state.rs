@@ -134,7 +134,7 @@ impl State {
         block.for_each(|key, value| {
             let (version, record) = split(value);
             let entry = decode_key(key).zip(Form::decode(record));
-            is_valid &= version <= self.revision && entry.is_some_and(|(key, form)| form.is_valid_under(&key));
+            is_valid &= version <= self.revision && entry.is_some_and(|(key, form)| form.belongs_under(&key));
         });
         (is_valid && self.entries.push(block)).then_some(())
     }
