@@ -219,6 +219,7 @@ impl TagIndex {
 #[cfg(test)]
 mod tests {
     use flexlog_protocol::Epoch;
+    use flexlog_protocol::probes::{self, Observer};
     use proptest::prelude::*;
 
     use super::*;
@@ -289,6 +290,7 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_set_of_pairs(steps in proptest::collection::vec((0u8..12, 0u32..40, 0u8..4), 1..80), upto in 0u32..42) {
+            probes::attach(Some(Observer { on_mark: |_| {}, limit: |name| (name == "CHUNK_POSTINGS").then_some(4) }));
             let mut tagged = TagIndex::default();
             let mut model = BTreeSet::new();
             for (action, number, name) in steps {

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use flexlog_protocol::SeqNum;
 use flexlog_protocol::tag_map::TagId;
+use flexlog_protocol::{SeqNum, limit};
 
 /// The most postings in a chunk, and so about the most that a change copies.
-const CHUNK_LEN: usize = if cfg!(test) { 4 } else { 512 };
+const CHUNK_POSTINGS: usize = 512;
 
 type Posting = (SeqNum, TagId);
 
@@ -57,14 +57,14 @@ impl Postings {
                 let (nth, at) = self.seek(number);
                 let chunk = &mut self.chunks[nth];
                 chunk.insert(at, (number, id));
-                if chunk.len() > CHUNK_LEN {
-                    let upper = chunk.split_off(CHUNK_LEN / 2);
+                if chunk.len() > limit!(CHUNK_POSTINGS) {
+                    let upper = chunk.split_off(chunk.len() / 2);
                     chunk.shrink_to_fit();
                     self.chunks.insert(nth + 1, upper);
                 }
             }
-            Some(chunk) if chunk.len() < CHUNK_LEN => chunk.push_back((number, id)),
-            Some(_) => self.chunks.push_back_mut(VecDeque::with_capacity(CHUNK_LEN)).push_back((number, id)),
+            Some(chunk) if chunk.len() < limit!(CHUNK_POSTINGS) => chunk.push_back((number, id)),
+            Some(_) => self.chunks.push_back_mut(VecDeque::with_capacity(CHUNK_POSTINGS)).push_back((number, id)),
             // Most colors have few tags, and need no spare capacity.
             None => self.chunks = [[(number, id)].into()].into(),
         }
