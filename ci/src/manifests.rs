@@ -98,7 +98,7 @@ const RULES: &[Rule] = &[
     Rule { member: "examples-hotel", may_use: &["edge-fn"], runtime: Runtime::Never },
     Rule { member: "bench-edge", may_use: &["edge-fn"], runtime: Runtime::Never },
     Rule { member: "sim", may_use: ALL, runtime: Runtime::Never },
-    Rule { member: "fuzz", may_use: &["protocol", "storage-pm", "replica", "admin", "kafka", "cache-core"], runtime: Runtime::Yes },
+    Rule { member: "fuzz", may_use: &["protocol", "storage-pm", "replica", "tree-config", "admin", "kafka", "cache-core"], runtime: Runtime::Yes },
     Rule { member: "version", may_use: &[], runtime: Runtime::Never },
     Rule { member: "history", may_use: &[], runtime: Runtime::Never },
     Rule { member: "planted", may_use: &[], runtime: Runtime::Never },
