@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::block::Block;
 use crate::entry::Entry;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, SeqNum, StoreId, Time, Token};
-use crate::journal::JournalStore;
+use crate::journal::{JournalStore, PageReader};
 use crate::peer::Staged;
 use crate::record::{Append, Marks, Record, Tag};
 use crate::refill::RefillStore;
@@ -364,6 +364,8 @@ pub struct Recovered {
     pub staged: Vec<Staged>,
     /// The nonempty marks of the staged appends and of those that `entries` number, sorted by token.
     pub marks: Vec<(Token, Marks)>,
+    /// Reads the pages that the checkpoint refers to, since `entries` may need them.
+    pub pages: Option<Arc<dyn PageReader>>,
 }
 
 /// A store's space and memory usage.
@@ -631,6 +633,9 @@ pub trait LogStore {
     fn scrub_area(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
         self.scrub(query, into)
     }
+
+    /// The colors for which [`LogStore::scrub_area`] may find records, in any order.
+    fn area_colors(&self) -> Vec<Color>;
 
     /// Returns a check of about the next `bytes` of the store's files, unless it has none.
     fn scrub_files(&self, _bytes: u64) -> Option<LaterScrub> {

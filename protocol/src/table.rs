@@ -92,6 +92,13 @@ impl Node {
         if let Self::Leaf(block) = self { block.as_bytes().len() } else { 0 }
     }
 
+    fn ceiling(&self, key: &[u8]) -> Option<&[u8]> {
+        match self {
+            Self::Leaf(block) => block.ceiling(key),
+            Self::Inner(inner) => inner.children[inner.child_for(key)..].iter().find_map(|it| it.node.ceiling(key)),
+        }
+    }
+
     /// The caller splits this node if it is too large, and removes it if it is empty.
     fn put<R: Rank, T>(&mut self, put: &mut Put<'_, T, impl FnMut(&[u8]) -> T>) {
         let inner = match self {
@@ -266,6 +273,12 @@ impl<R: Rank> Table<R> {
         }
     }
 
+    /// The value of the first key at or above `key`.
+    #[must_use]
+    pub fn ceiling(&self, key: &[u8]) -> Option<&[u8]> {
+        self.root.as_ref()?.ceiling(key)
+    }
+
     /// Sets or removes a key's value. Returns what `read` makes of the previous one.
     pub fn put<T>(&mut self, key: &[u8], value: Option<&[u8]>, read: impl FnMut(&[u8]) -> T) -> Option<T> {
         visit!(1);
@@ -392,6 +405,32 @@ impl<R: Rank> Table<R> {
             path.push((Arc::clone(node), at));
         }
         Scan { path, key: from.to_vec(), upto, end: None, rank: PhantomData }
+    }
+}
+
+/// Tables that are no longer used. Dropping a large one at once would stall its thread.
+#[derive(Debug, Default)]
+pub struct Garbage(Vec<Arc<Node>>);
+
+impl Garbage {
+    pub fn add<R>(&mut self, table: Table<R>) {
+        self.0.extend(table.root);
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Frees up to this many nodes.
+    pub fn free(&mut self, nodes: usize) {
+        for _ in 0..nodes {
+            match self.0.pop().map(Arc::into_inner) {
+                Some(Some(Node::Inner(inner))) => self.0.extend(inner.children.into_iter().map(|child| child.node)),
+                Some(_) => {}
+                None => return,
+            }
+        }
     }
 }
 

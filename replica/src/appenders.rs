@@ -213,8 +213,10 @@ impl Appenders {
         }
         let marks = append.marks();
         let slot = Slot { sender: Some(from), ..Slot::staging(append) };
-        if !tags.has_slots_for(color, &marks) {
-            return Err(AppendRefusal::TagsFull);
+        match tags.has_slots_for(color, &marks) {
+            Ok(true) => marks.condition.iter().for_each(|guard| tags.prefetch(color, guard)),
+            Ok(false) => return Err(AppendRefusal::TagsFull),
+            Err(_) => return Err(session.refuse(color, seq, AppendRefusal::Busy)),
         }
         if marks.condition.is_some() && !holes_fit {
             return Err(AppendRefusal::HolesFull);

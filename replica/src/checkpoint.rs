@@ -21,7 +21,6 @@ use flexlog_protocol::{
     Color, Condition, Epoch, Extended, Guard, Lsn, Marks, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber,
 };
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
 use uuid::Uuid;
 
 use crate::color::codec::{ColorBytes, decode_color, encode_color};
@@ -32,6 +31,7 @@ use crate::phases::Phases;
 use crate::session::{Identity, LatestAppend, Marked, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::state::State;
+use crate::tags::codec::put_field;
 use crate::tags::{Outcome, Tags};
 pub(crate) use journal::Journal;
 pub(crate) use stream::{Decoded, Decoder, Encoder, Tables};
@@ -55,12 +55,11 @@ const IDLE_COLORS: u32 = 26;
 const LASTS: u32 = 27;
 /// An empty first field: the others change the learner's own colors and tags.
 const ONLY_CHANGES: u32 = 28;
-
-fn put_field(into: &mut Vec<u8>, field: u32, parts: &[&[u8]]) {
-    encode_key(field, WireType::LengthDelimited, into);
-    encode_varint(parts.iter().map(|part| part.len() as u64).sum(), into);
-    parts.iter().for_each(|part| into.extend_from_slice(part));
-}
+/// An empty field before all blocks and changes: the totals of tags come with them.
+const HAS_TOTALS: u32 = 30;
+/// A block of the table of those totals, and one of the index of pages.
+const TOTALS_BLOCK: u32 = 31;
+const PAGE_INDEX: u32 = 32;
 
 /// What a head lists, and so which version it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,7 +70,7 @@ enum Listed {
     Active,
 }
 
-/// The fields 7, 8 and 20 to 23 are those of [`crate::tags::codec`], and 60 has [`PackedHoles`].
+/// The fields 7, 8, 20 to 23 and 29 are those of [`crate::tags::codec`], and 60 has [`PackedHoles`].
 #[derive(Clone, PartialEq, Message)]
 struct StateBytes {
     #[prost(uint32, tag = "1")]

@@ -14,13 +14,14 @@ use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::transfer::{Ask, Command, Phase, SNAPSHOT_IDLE_MICROS, Scope};
 use flexlog_protocol::{Color, SeqNum, Time, limit};
 
+use crate::STEP_PAUSE_MICROS;
 use crate::color::{ColorState, ColorStates};
 use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::phases::Phases;
 use crate::state::State;
 use crate::tags::Committed;
-use image::ImageReader;
+use image::{ImageRead, ImageReader};
 
 /// The maximum number of snapshots, of waiting commands, and of snapshot reads in progress on a member.
 const MAX_SNAPSHOTS: usize = 8;
@@ -47,6 +48,8 @@ pub(crate) struct SnapshotRead {
 struct Snapshot {
     scope: Scope,
     image: ImageReader,
+    /// The read of the image that waits, its offset, and when it continues.
+    waiting: Option<(Caller, u64, Time)>,
     /// The state as of the image. A record that was removed since then still belongs to the snapshot.
     colors: ColorStates,
     phases: Phases,
@@ -86,10 +89,13 @@ impl Exports {
         let Some(snapshot) = self.snapshots.get_mut(&(conn, id)) else { return io.fail(caller, snapshot_expired(io)) };
         snapshot.expires = io.now.after(SNAPSHOT_IDLE_MICROS);
         match ask {
-            Ask::Image { offset, .. } => match snapshot.image.read(offset) {
-                None => io.fail(caller, snapshot_expired(io)),
-                value => io.answer(conn, Answer::Aux { id: request, value }),
-            },
+            Ask::Image { offset, .. } => {
+                // Its client has given it up.
+                if let Some((earlier, ..)) = snapshot.waiting.take() {
+                    io.fail(earlier, Failure::NotReady("a later read has replaced this one".into()));
+                }
+                snapshot.read_image(caller, offset, io);
+            }
             Ask::Records { color, from, upto, .. } if snapshot.covers(color) => {
                 self.read(caller, id, color, from..upto, io)
             }
@@ -266,12 +272,17 @@ impl Exports {
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         let command = self.waiting.first().map(|(.., deadline)| *deadline);
-        self.snapshots.values().map(|snapshot| snapshot.expires).chain(command).min()
+        self.snapshots.values().map(|it| it.waiting.map_or(it.expires, |(.., due)| due)).chain(command).min()
     }
 
-    pub(crate) fn expire(&mut self, io: &mut Io) {
+    pub(crate) fn tick(&mut self, io: &mut Io) {
         let now = io.now;
-        self.snapshots.retain(|_, snapshot| snapshot.expires > now);
+        for snapshot in self.snapshots.values_mut() {
+            if let Some((caller, offset, _)) = snapshot.waiting.take_if(|(.., due)| *due <= now) {
+                snapshot.read_image(caller, offset, io);
+            }
+        }
+        self.snapshots.retain(|_, snapshot| snapshot.expires > now || snapshot.waiting.is_some());
         for (_, caller, _) in self.waiting.extract_if(.., |(.., deadline)| *deadline <= now) {
             io.fail(caller, Failure::NotReady("the shard did not carry out the command in time: try again".into()));
         }
@@ -284,8 +295,8 @@ impl Exports {
 
     /// Forgets all snapshots and commands, and returns the waiting clients.
     pub(crate) fn take_all(&mut self) -> Vec<Caller> {
-        self.snapshots.clear();
-        self.waiting.drain(..).map(|(_, caller, _)| caller).collect()
+        let readers = std::mem::take(&mut self.snapshots).into_values().filter_map(|it| Some(it.waiting?.0));
+        self.waiting.drain(..).map(|(_, caller, _)| caller).chain(readers).collect()
     }
 }
 
@@ -311,7 +322,25 @@ impl Snapshot {
     /// Copies no color's state: with many colors, that would stall the member until it is dropped from its view.
     fn new(state: &State, scope: Scope, expires: Time) -> Self {
         let (colors, tags) = (state.colors.states().clone(), state.tags.committed().clone());
-        Self { scope, image: ImageReader::of(state, scope), colors, phases: state.phases.freeze(), tags, expires }
+        Self {
+            scope,
+            image: ImageReader::of(state, scope),
+            waiting: None,
+            colors,
+            phases: state.phases.freeze(),
+            tags,
+            expires,
+        }
+    }
+
+    fn read_image(&mut self, caller: Caller, offset: u64, io: &mut Io) {
+        match self.image.read(offset) {
+            ImageRead::Bytes(bytes) => io.answer(caller.0, Answer::Aux { id: caller.1, value: Some(bytes) }),
+            ImageRead::Later if !self.tags.lasts.base().is_some_and(|base| base.pages().is_damaged()) => {
+                self.waiting = Some((caller, offset, io.now.after(STEP_PAUSE_MICROS)));
+            }
+            ImageRead::Later | ImageRead::Gone => io.fail(caller, snapshot_expired(io)),
+        }
     }
 
     fn color(&self, color: Color) -> Option<Arc<ColorState>> {

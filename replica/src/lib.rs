@@ -54,6 +54,7 @@ pub use checkpoint::fuzz;
 pub use machine::Replica;
 pub use message::{ConnId, CopyPurpose, Damage, Fetch, FetchId, Input, Output, Persist, RestoreError, Summary};
 pub use refusing::Refusing;
+pub use tags::Miss;
 
 /// The pause between two steps of long work, in which the engine serves others, in microseconds.
 const STEP_PAUSE_MICROS: u64 = 500;

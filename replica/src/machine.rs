@@ -11,6 +11,7 @@ mod decision_slots;
 mod divergence;
 mod following;
 mod learning;
+mod paging;
 mod reports;
 mod role;
 mod tag_journal;
@@ -19,7 +20,7 @@ mod withholding;
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request, RequestId, SpentTags};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Request, RequestId};
 use flexlog_protocol::holes::Presence;
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::peer::{PeerMessage, ToLeader};
@@ -43,6 +44,7 @@ use crate::removals::Removals;
 use crate::repair::{Read, RepairHandler, Repairs};
 use crate::state::{Origin, State, runs_of};
 use crate::{Input, Output, ensure};
+use paging::Paging;
 use role::Role;
 
 /// Each opening of a store has 2^`ID_BITS` request ids, more than it can use.
@@ -66,10 +68,13 @@ pub struct Replica {
     donor: Donor,
     repairs: Repairs,
     journal: Journal,
+    paging: Paging,
     /// When more memory of dropped tags is freed, or more colors become idle.
     cleanup_at: Option<Time>,
     /// The end of the pause after a step of the journal's rewrite.
     rewrite_at: Option<Time>,
+    /// When the recent tags are merged, and how many of them are left once that has begun.
+    merge_at: Option<(Time, usize)>,
     io: Io,
 }
 
@@ -83,7 +88,7 @@ impl Replica {
     /// # Errors
     /// When the store's contents are not a replica's.
     pub fn restore(id: ReplicaId, shard: ShardId, recovered: Recovered) -> Result<(Self, Vec<Output>), RestoreError> {
-        let Recovered { fence, checkpoint, entries, committed, staged, mut marks } = recovered;
+        let Recovered { fence, checkpoint, entries, committed, staged, mut marks, pages } = recovered;
         let (journal, mut state) =
             checkpoint.map(|(upto, bytes)| Journal::recover(upto, &bytes)).transpose()?.unwrap_or_default();
         state.tags.budget.has_journal = journal.is_enabled();
@@ -102,13 +107,22 @@ impl Replica {
             donor: Donor::default(),
             repairs: Repairs::default(),
             journal,
+            paging: Paging::default(),
             cleanup_at: None,
             rewrite_at: None,
+            merge_at: None,
             io: Io::new(id, shard, fence),
         };
-        let Self { state, io, .. } = &mut replica;
+        let Self { state, io, paging, .. } = &mut replica;
+        paging.add(state.tags.base());
         state.discard_all(io);
         for entry in entries {
+            if let Some(base) = paging.current() {
+                base.pages().evict();
+                if !state.load_tags(&entry, &marks).is_empty() {
+                    paging::read_wanted(base, pages.as_deref())?;
+                }
+            }
             state.append(&Arc::new(entry), Origin::Store(&mut marks)).map_err(RestoreError)?;
         }
         state.log.mark_persisted(state.log.last().1);
@@ -117,6 +131,7 @@ impl Replica {
         // The store may have discarded records that these entries trim, and recovered appends that they drop, so apply
         // them again.
         replica.apply_upto(committed);
+        replica.state.tags.merge_all();
         // A replica that was dropped without its knowledge may serve what it has settled.
         let is_outside = replica.view().is_some_and(|view| !view.members.contains(&id));
         replica.role = if is_outside { Role::Outside } else { Role::Member };
@@ -167,6 +182,7 @@ impl Replica {
         self.maintain_tables();
         self.releases.advance(&self.state, &mut self.io);
         self.removals.advance(&self.state, &mut self.io);
+        self.maintain_pages();
         self.puller.update_timer(&self.io);
         self.withhold_discards(start);
         std::mem::swap(&mut self.io.out, out);
@@ -238,7 +254,8 @@ impl Replica {
                     .into(),
             ),
             Input::CheckpointWanted if self.may_write_checkpoint() => self.write_checkpoint(),
-            Input::JournalReady { is_damaged } => self.on_journal_ready(is_damaged),
+            Input::JournalReady(store) => self.on_journal_ready(store),
+            Input::Pages(read) => self.on_pages(read),
             Input::CheckpointRefused | Input::CheckpointWanted => {}
             Input::StoreFailed(why) => self.io.stop(why),
             Input::LeftOut => self.leave_view(),
@@ -311,12 +328,10 @@ impl Replica {
             Request::ReleaseTags { id, color, tags, upto } => {
                 self.releases.request((from, id), color, tags, upto, &mut self.io)
             }
-            Request::TagSlot { id, color, .. } if self.phase(color) == Phase::Dropped => {
-                self.io.fail((from, id), Failure::deleted(color))
-            }
             Request::TagSlot { id, color, tag } => {
-                self.io.answer(from, Answer::Noted { id, commit: self.state.tags.last(color, &tag).is_some() });
+                self.reads().query((from, id), color, QueryKind::TagSlot, Some(tag), 0)
             }
+            Request::SpentTags { id, color } => self.reads().query((from, id), color, QueryKind::SpentTags, None, 0),
             Request::Remove { id, color, ranges } => self.removals.request((from, id), color, ranges, &mut self.io),
             Request::ProducerState { id, color, tag } => {
                 self.reads().query((from, id), color, QueryKind::ProducerState, Some(tag), 0)
@@ -361,7 +376,6 @@ impl Replica {
             | Request::Status { id }
             | Request::Ping { id }
             | Request::Aux { id, .. }
-            | Request::SpentTags { id, .. }
             | Request::Quota { id, .. }
             | Request::Labels { id, .. }
             | Request::DeleteColor { id, .. }
@@ -523,7 +537,7 @@ impl Replica {
         self.io.writes.tick(self.io.now);
         self.repair().tick(None);
         self.reads().expire();
-        self.exports.expire(&mut self.io);
+        self.exports.tick(&mut self.io);
         self.releases.expire(&mut self.io);
         self.removals.expire(&mut self.io);
         self.donor.snapshots.tick(self.journal.chunk_bytes(), &mut self.io);
@@ -552,6 +566,8 @@ impl Replica {
             self.donor.pin.next_deadline(),
             self.cleanup_at,
             self.rewrite_at,
+            self.merge_at.map(|(at, _)| at),
+            self.paging.next_deadline(),
             self.releases.next_deadline(),
             self.removals.next_deadline(),
             self.puller.next_deadline(),
@@ -585,15 +601,16 @@ impl Replica {
         self.state.log.newest_view()
     }
 
-    /// The colors with numbers in the log, committed or not. They are unordered and may repeat.
-    pub fn numbered_colors(&self) -> impl Iterator<Item = Color> {
+    /// The wanted colors with numbers in the log, committed or not. They are unordered and may repeat.
+    pub fn numbered_colors(&self, is_wanted: impl Fn(Color) -> bool + Copy) -> impl Iterator<Item = Color> {
         // Omit colors that were only queried. For a wide color that cannot be determined.
-        let numbered = self.state.colors.iter().filter(|(_, state)| {
+        let numbered = self.state.colors.states().select(move |color, _| is_wanted(color)).filter(|(_, state)| {
             state.narrow().is_none_or(|narrow| !narrow.spans.is_empty() || narrow.settled.trim.is_some())
         });
         numbered
             .map(|(color, _)| color)
             .chain(self.state.log.uncommitted().flat_map(|entry| runs_of(entry)).map(|run| run.color))
+            .filter(move |color| is_wanted(*color))
     }
 
     /// The latest epoch that a color has reached in its log, committed or not; `None` if it has no numbers there.
@@ -603,14 +620,6 @@ impl Replica {
         let uncommitted =
             self.state.log.uncommitted().flat_map(|entry| runs_of(entry)).filter(|run| run.color == color);
         uncommitted.map(|run| run.first).chain(committed).max().map(SeqNum::epoch)
-    }
-
-    /// Some tags of a color whose records are all trimmed, and its trim point.
-    #[must_use]
-    pub fn spent_tags(&self, color: Color) -> SpentTags {
-        let point = self.trim_point(color);
-        let tags = point.map(|point| self.state.tags.spent(color, point)).unwrap_or_default();
-        SpentTags { point: point.unwrap_or(SeqNum::MIN), tags }
     }
 
     /// The colors from `from` on that the replica has state for, ascending.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRequest, Request, RequestId};
 use flexlog_protocol::block::Block;
 use flexlog_protocol::holes::NumberSet;
-use flexlog_protocol::journal::JournalWrite;
+use flexlog_protocol::journal::{JournalReady, JournalWrite, Page, ReadPages};
 use flexlog_protocol::media::{Query, ReadError, Room};
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::refill::{CopyRange, RefillMessage};
@@ -181,7 +181,9 @@ pub enum Input {
     /// The time of [`Replica::next_deadline`](crate::Replica::next_deadline) has been reached.
     Tick,
     /// The store can take another chunk of a rewrite of its tag journal.
-    JournalReady { is_damaged: bool },
+    JournalReady(JournalReady),
+    /// The answer to [`Output::ReadPages`].
+    Pages(ReadPages),
     /// The server has applied the metadata up to this view of the shard.
     ViewKnown(ViewNumber),
     /// The store has written more of a refill.
@@ -310,6 +312,10 @@ pub enum Output {
     Stopped(String),
     /// Changes the store's tag journal.
     Journal(JournalWrite),
+    /// Reads pages of that journal. Answered by [`Input::Pages`].
+    ReadPages(Vec<Page>),
+    /// A page is damaged. The member fetches all tags from another one, if there is one.
+    PageDamaged(String),
     /// Lets the store discard the records of these holes.
     Remove { color: Color, numbers: NumberSet },
     /// Gets as much as possible of `ranges` from the donor's files, and answers with [`Input::Refilled`].

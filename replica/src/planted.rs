@@ -24,6 +24,12 @@ pub enum Bug {
     ColorsStayActive,
     /// A donor sends changes that begin above its learner's commit.
     ChangesBeginTooLate,
+    /// A tag that is forgotten keeps the last number in its page.
+    ForgottenTagStaysInPage,
+    /// A new base lacks the changes that were committed while it was written.
+    RewriteLosesChanges,
+    /// A rewrite ends before its page files are durable.
+    PagesAreNotAwaited,
 }
 
 #[cfg(all(debug_assertions, any(test, feature = "planted-bugs")))]

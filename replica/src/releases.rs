@@ -12,6 +12,7 @@ use flexlog_protocol::{Color, Lsn, SeqNum, Tag, Time};
 use crate::io::{Caller, Io};
 use crate::message::ConnId;
 use crate::state::State;
+use crate::tags::Misses;
 
 /// The maximum number of waiting requests on one member, and of those from one connection.
 const MAX_WAITING: usize = 64;
@@ -36,6 +37,7 @@ struct Waiting {
     tags: Vec<Tag>,
     upto: SeqNum,
     step: Step,
+    misses: Misses,
     deadline: Time,
 }
 
@@ -61,7 +63,15 @@ impl Releases {
             return io.fail(caller, Failure::NotReady("other releases of tags are in progress: try again".into()));
         }
         let deadline = io.now.after(TIMEOUT_MICROS);
-        self.waiting.push(Waiting { caller, color, tags, upto, step: Step::Select(Lsn(0)), deadline });
+        self.waiting.push(Waiting {
+            caller,
+            color,
+            tags,
+            upto,
+            step: Step::Select(Lsn(0)),
+            misses: Misses::default(),
+            deadline,
+        });
     }
 
     pub(crate) fn on_outcome(&mut self, ask: u64, is_written: bool, last: Lsn) {
@@ -88,6 +98,8 @@ impl Releases {
             let (epoch, last) = state.log.last();
             if matches!(waiting.step, Step::Select(needed) if needed <= last)
                 && io.seal.leader().is_some_and(|leader| leader.epoch == epoch)
+                && let Waiting { color, tags, misses, .. } = waiting
+                && misses.are_none(|| tags.iter().filter_map(|tag| state.tags.last(*color, tag).err()).collect())
             {
                 self.last_ask += 1;
                 io.send_leader(ToLeader::Release(waiting.select(self.last_ask, state)));
@@ -123,7 +135,7 @@ impl Waiting {
     fn select(&mut self, ask: u64, state: &State) -> Release {
         let color = self.color;
         self.step = Step::Asked(ask);
-        let is_idle = |tag: &&Tag| state.tags.last(color, tag).is_some_and(|last| last <= self.upto);
+        let is_idle = |tag: &&Tag| matches!(state.tags.last(color, tag), Ok(Some(last)) if last <= self.upto);
         let tags = self.tags.iter().filter(is_idle).cloned().collect();
         Release { ask, color, tags, checked_at: state.log.last().1 }
     }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flexlog_protocol::api::SpentTags;
 use flexlog_protocol::block::Block;
 use flexlog_protocol::holes::Presence;
 use flexlog_protocol::peer::{Staged, ToLeader};
@@ -14,6 +15,7 @@ use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagStat
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
 use crate::Output;
+use crate::color::codec::has_discards;
 use crate::color::{ColorState, Colors, OutOfOrder};
 use crate::decisions::{Decisions, Undecided};
 use crate::io::Io;
@@ -22,7 +24,7 @@ use crate::message::{Persist, Records};
 use crate::phases::Phases;
 use crate::session::{Identity, LatestAppend, Session, Slot, SlotState};
 use crate::session_table::SessionTable;
-use crate::tags::{self, GuardCheck, Hidden, Tags};
+use crate::tags::{self, GuardCheck, Hidden, Miss, Tags};
 use crate::writes::Write;
 
 /// The marks of the appends that a store has recovered, sorted by token.
@@ -31,6 +33,10 @@ pub(crate) type RecoveredMarks = [(Token, Marks)];
 fn take_marks(recovered: &mut RecoveredMarks, token: Token) -> Marks {
     let found = recovered.binary_search_by_key(&token, |(token, _)| *token);
     found.map(|at| std::mem::take(&mut recovered[at].1)).unwrap_or_default()
+}
+
+fn unloaded(_: Miss) -> String {
+    "an entry needs a page of tags that was not read; please report this bug".into()
 }
 
 /// The source of an entry. The leader may only number appends that are staged here; a recovered entry has already been
@@ -74,8 +80,16 @@ impl State {
     }
 
     /// Whether a tag is known to have no record at or above `from`, so that its reader loses nothing by a trim.
-    pub(crate) fn tag_ends_below(&self, color: Color, tag: Option<&Tag>, from: SeqNum) -> bool {
-        !color.is_wide() && tag.and_then(|tag| self.tags.last(color, tag)).is_some_and(|last| last < from)
+    pub(crate) fn tag_ends_below(&self, color: Color, tag: Option<&Tag>, from: SeqNum) -> Result<bool, Miss> {
+        let Some(tag) = tag.filter(|_| !color.is_wide()) else { return Ok(false) };
+        Ok(self.tags.last(color, tag)?.is_some_and(|last| last < from))
+    }
+
+    /// Some wanted tags of a color whose records are all trimmed, and its trim point.
+    pub(crate) fn spent_tags(&self, color: Color, is_wanted: fn(&[u8]) -> bool) -> Result<SpentTags, Miss> {
+        let point = self.colors.trim_point(color);
+        let tags = point.map_or(Ok(Vec::new()), |point| self.tags.spent(color, point, is_wanted))?;
+        Ok(SpentTags { point: point.unwrap_or(SeqNum::MIN), tags })
     }
 
     /// A number above all visible records that have `tag`, committed or not, if one is known.
@@ -85,7 +99,7 @@ impl State {
         if color.is_wide() || is_digest || is_state || self.phases.committed(color) == Phase::Importing {
             return None;
         }
-        let last = match self.tags.last(color, tag) {
+        let last = match self.tags.peek(color, tag)? {
             None if self.log.has_uncommitted_release(color) => return None,
             // A released tag keeps its records, and those of a forgotten one stay visible until that entry commits.
             None => self.tags.released_upto(color).max(self.log.uncommitted_tag_trim(color)),
@@ -141,7 +155,32 @@ impl State {
         records
     }
 
-    /// Appends an entry to the log. Returns false for a duplicate.
+    /// Loads the tags that an entry names, and returns the misses. `recovered` has the marks that its sessions lack.
+    pub(crate) fn load_tags(&mut self, entry: &Entry, recovered: &RecoveredMarks) -> Vec<Miss> {
+        let marks_of = |token: Token| {
+            let marked = self.sessions.open.get(&token.session).and_then(|session| session.marked(token.seq));
+            let at = || recovered.binary_search_by_key(&token, |(token, _)| *token).ok();
+            marked.map(|marked| &marked.marks).or_else(|| Some(&recovered[at()?].1))
+        };
+        let mut misses = Vec::new();
+        match &entry.body {
+            _ if self.tags.base().is_none() => {}
+            Body::Assign(runs) => {
+                for run in runs {
+                    let all = run.each().filter_map(|(token, _)| marks_of(token));
+                    all.for_each(|marks| self.tags.load_all(run.color, marks, &mut misses));
+                }
+            }
+            Body::Note(Note::TrimTag { color, tag, .. }) => misses.extend(self.tags.load(*color, tag)),
+            Body::Command(Command::SetTags { color, tags, .. }) => {
+                misses.extend(tags.iter().filter_map(|state| self.tags.load(*color, &state.tag)));
+            }
+            _ => {}
+        }
+        misses
+    }
+
+    /// Appends an entry whose [tags are loaded](Self::load_tags) to the log. Returns false for a duplicate.
     pub(crate) fn append(&mut self, entry: &Arc<Entry>, mut origin: Origin<'_>) -> Result<bool, String> {
         if !self.log.append(entry).map_err(|error| error.to_string())? {
             return Ok(false);
@@ -152,11 +191,12 @@ impl State {
             Body::OpenSession { nonce } if self.sessions.by_nonce(*nonce).is_some() => {}
             Body::OpenSession { nonce } => self.sessions.insert(session_of(entry), Session::new(*nonce)),
             Body::CloseSession(id) => self.sessions.on_closing(*id),
-            Body::Note(Note::TrimTag { color, tag, upto, forget: true }) => {
-                self.tags.forget(entry.lsn, *color, tag, *upto);
+            Body::Note(Note::TrimTag { color, tag, upto, forget }) => {
+                self.tags.begin_trim(entry.lsn, *color, tag, forget.then_some(*upto)).map_err(unloaded)?;
             }
             Body::Command(Command::SetTags { color, tags, .. }) => {
-                tags.iter().for_each(|TagState { tag, last, .. }| self.tags.set_last(entry.lsn, *color, tag, *last));
+                let set = |TagState { tag, last, .. }: &_| self.tags.set_last(entry.lsn, *color, tag, *last);
+                tags.iter().try_for_each(set).map_err(unloaded)?;
             }
             Body::Command(command) => {
                 command.phase_change().into_iter().for_each(|it| self.phases.append(entry.lsn, it))
@@ -198,6 +238,7 @@ impl State {
                 let guard_check = if is_imported { GuardCheck::Placed } else { GuardCheck::After(previous_last) };
                 self.tags.number(lsn, color, first, &it.marks, guard_check)
             });
+            let outcome = outcome.transpose().map_err(unloaded)?;
             let state = SlotState::Assigned(first, lsn);
             let recovered = Slot::recovered(color, records, Identity::default(), state);
             session.put(seq, Slot { state, ..staged.unwrap_or(recovered) });
@@ -360,6 +401,8 @@ impl State {
             self.note_released(*color, tags);
         }
         self.tags.commit(lsn);
+        // For snapshots, and for the search of keys below the released ones.
+        self.tags.merge_all();
         self.phases.commit(lsn);
         if let Command::SetTags { color, tags, .. } = command {
             for TagState { tag, trim, .. } in tags {
@@ -384,17 +427,17 @@ impl State {
     fn note_released(&mut self, color: Color, tags: &[TagState]) {
         for TagState { tag, trim, .. } in tags.iter().filter(|state| state.last.is_none()) {
             let trimmed = self.colors.trim_point(color).max(self.tags.trim_point(color, tag)).max(*trim);
-            if let Some(last) = self.tags.committed_last(color, tag).filter(|last| Some(*last) > trimmed) {
+            if let Some(last) = self.tags.last_before_commit(color, tag).filter(|last| Some(*last) > trimmed) {
                 self.tags.raise_released(color, last);
             }
         }
     }
 
     /// Whether a trim of a tag that may have been released needs a slot for its trim point, and none is free.
-    pub(crate) fn lacks_slot_to_trim(&self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
-        self.tags.released_upto(color).min(Some(upto)) > self.colors.trim_point(color)
+    pub(crate) fn lacks_slot_to_trim(&self, color: Color, tag: &Tag, upto: SeqNum) -> Result<bool, Miss> {
+        Ok(self.tags.released_upto(color).min(Some(upto)) > self.colors.trim_point(color)
             && self.tags.trim_point(color, tag).is_none()
-            && !self.tags.has_slots_for(color, &Marks { condition: None, tags: vec![(0, tag.clone())] })
+            && !self.tags.has_slots_for(color, &Marks { condition: None, tags: vec![(0, tag.clone())] })?)
     }
 
     /// The message that reports a staged append's placement to the leader, if its color is being imported.
@@ -525,7 +568,7 @@ impl State {
 
     /// Tells a store that has just opened all that it may discard.
     pub(crate) fn discard_all(&self, io: &mut Io) {
-        for (color, known) in self.colors.iter() {
+        for (color, known) in self.colors.states().select(|_, encoded| has_discards(encoded)) {
             io.out.extend(known.trim_point().map(|upto| Output::Trim { color, upto }));
             io.out.extend(voids_of(color, &known));
         }

@@ -7,14 +7,20 @@
 //!
 //! Void records do not change a last number, and a trim does not remove one. Wide colors have no last numbers, since no
 //! member knows all of their records.
+//!
+//! A last number may be on disk, so a lookup may [`Miss`]. An entry is appended only when none of its lookups do, and its
+//! commit needs none.
 
+mod base;
 pub(crate) mod codec;
 mod committed;
+mod lasts;
 mod numbers;
+mod recent;
 mod trims;
 
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::journal::{TAG_MEMORY_BYTES, TAG_SLOT_BYTES};
@@ -23,13 +29,19 @@ use flexlog_protocol::quota::{
     producer_of_state,
 };
 use flexlog_protocol::transaction::HOLD_PREFIX;
-use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
+use flexlog_protocol::{
+    Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limit, limits,
+};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::{Validity, ensure};
+pub use base::Miss;
+pub(crate) use base::{Base, PAGES_PER_READ, PageWriter};
 use codec::Changes;
-pub(crate) use committed::{Change, Committed, split_key};
-pub(crate) use numbers::number_of;
+pub(crate) use committed::{Change, Committed};
+pub(crate) use lasts::{Lasts, Scan, split_key, stays_in_memory};
+pub(crate) use numbers::{number_of, with_value};
+use recent::{Id, Known, Recent};
 
 /// The actual value that a failed condition found: the tag's last number or the color's next; `None` if there is none.
 pub(crate) type ActualValue = Option<SeqNum>;
@@ -74,25 +86,47 @@ struct ConditionalAppend {
 
 /// The maximum number of tags in one listing.
 const MAX_LISTED_TAGS: usize = 4096;
+/// The most recent tags that stay unmerged after a step. A checkpoint merges all at once.
+const MAX_RECENT: usize = 10_000;
 
 /// A tag's last number before and after an uncommitted entry.
 #[derive(Clone, Debug)]
 struct UndoRecord {
     lsn: Lsn,
-    color: Color,
-    tag: Tag,
+    id: Id,
     before: Option<SeqNum>,
     after: Option<SeqNum>,
 }
 
-/// The tags of one color that uncommitted entries have changed.
+/// The misses that an entry or a request waits for. They keep its pages in memory until it has all.
 #[derive(Debug, Default)]
+pub(crate) struct Misses {
+    all: Vec<Miss>,
+    /// How many of the first are over.
+    over: usize,
+}
+
+impl Misses {
+    /// Whether `look` has no misses. It is not called while an earlier one lasts.
+    pub(crate) fn are_none(&mut self, look: impl FnOnce() -> Vec<Miss>) -> bool {
+        self.over += self.all[self.over..].iter().take_while(|miss| miss.is_over()).count();
+        if self.over == self.all.len() {
+            self.all.extend(look());
+        }
+        let are_none = self.over == self.all.len();
+        if are_none {
+            *self = Self::default();
+        }
+        are_none
+    }
+}
+
+/// What uncommitted entries have changed in one color.
+#[derive(PartialEq, Eq, Debug, Default)]
 struct Uncommitted {
-    /// Each tag's last number, and its number of undo records.
-    lasts: FxHashMap<Bytes, (Option<SeqNum>, usize)>,
-    /// The number of holds among them.
+    /// The number of holds that they name.
     holds: usize,
-    /// The state tags among them that have a last number.
+    /// The state tags that they name, and that have a last number.
     states: BTreeSet<Bytes>,
     added_slots: isize,
 }
@@ -118,6 +152,7 @@ pub(crate) struct Tags {
     /// The committed changes that the journal lacks, if there is one.
     pub(crate) changes: Option<Changes>,
     pub(crate) budget: Budget,
+    recent: Recent,
     uncommitted: FxHashMap<Color, Uncommitted>,
     /// The sum over `uncommitted`.
     added_slots: isize,
@@ -134,6 +169,7 @@ impl From<Committed> for Tags {
 }
 
 impl Tags {
+    /// Its last numbers are current only after [`Self::merge_all`].
     pub(crate) fn committed(&self) -> &Committed {
         &self.committed
     }
@@ -143,14 +179,74 @@ impl Tags {
         self.committed.clean_up();
     }
 
-    /// The tag's last number in `color`.
-    pub(crate) fn last(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        let changed = self.uncommitted.get(&color).and_then(|it| it.lasts.get(tag.as_bytes()));
-        changed.map_or_else(|| self.committed_last(color, tag), |(last, _)| *last)
+    pub(crate) fn lasts_mut(&mut self) -> &mut Lasts {
+        &mut self.committed.lasts
     }
 
-    pub(crate) fn committed_last(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
-        self.committed.last(color, tag.as_bytes())
+    pub(crate) fn base(&self) -> Option<&Arc<Base>> {
+        self.committed.lasts.base()
+    }
+
+    /// Whether a page could not be read. Only a copy from another member repairs that.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.base().is_some_and(|base| base.pages().is_damaged())
+    }
+
+    /// The number of recent tags that [`Self::merge`] can take.
+    pub(crate) fn recent(&self) -> usize {
+        self.recent.queued()
+    }
+
+    /// Merges this many of the oldest recent tags, and all that exceed the limit.
+    pub(crate) fn merge(&mut self, count: usize) {
+        for _ in 0..count.max(self.recent().saturating_sub(limit!(MAX_RECENT))) {
+            self.recent.pop(|known| write_last(&mut self.committed, &mut self.changes, known));
+        }
+    }
+
+    pub(crate) fn merge_all(&mut self) {
+        self.merge(self.recent());
+    }
+
+    /// The tag's last number in `color`.
+    pub(crate) fn last(&self, color: Color, tag: &Tag) -> Result<Option<SeqNum>, Miss> {
+        let tag = tag.as_bytes();
+        self.recent.get(color, tag).map_or_else(|| self.committed.lasts.get(color, tag), |it| Ok(it.last))
+    }
+
+    /// Like [`Self::last`], but requests no page. `None` if it would miss.
+    pub(crate) fn peek(&self, color: Color, tag: &Tag) -> Option<Option<SeqNum>> {
+        let tag = tag.as_bytes();
+        self.recent.get(color, tag).map_or_else(|| self.committed.lasts.peek(color, tag), |it| Some(it.last))
+    }
+
+    pub(crate) fn committed_last(&self, color: Color, tag: &Tag) -> Result<Option<SeqNum>, Miss> {
+        let tag = tag.as_bytes();
+        self.recent.get(color, tag).map_or_else(|| self.committed.lasts.get(color, tag), |it| Ok(it.committed))
+    }
+
+    /// The last number before the entry that is being committed, which names the tag. It can only miss if the color was
+    /// dropped since that entry was appended.
+    pub(crate) fn last_before_commit(&self, color: Color, tag: &Tag) -> Option<SeqNum> {
+        self.committed_last(color, tag).unwrap_or_default()
+    }
+
+    /// Loads a tag for an entry, so that the entry's own lookup cannot miss.
+    pub(crate) fn load(&mut self, color: Color, tag: &Tag) -> Option<Miss> {
+        self.recent.load(color, tag, &self.committed.lasts).err()
+    }
+
+    /// The same for all tags that [`Self::number`] looks up.
+    pub(crate) fn load_all(&mut self, color: Color, marks: &Marks, misses: &mut Vec<Miss>) {
+        let own = marks.tags.iter().map(|(_, tag)| tag).filter(|tag| occupies_slot(color, tag));
+        misses.extend(own.chain(marks.condition.iter().flat_map(tags_of)).filter_map(|tag| self.load(color, tag)));
+    }
+
+    /// Requests the pages that a guard needs, so that they arrive before its entry.
+    pub(crate) fn prefetch(&self, color: Color, guard: &Guard) {
+        if self.base().is_some() {
+            tags_of(guard).for_each(|tag| _ = self.last(color, tag));
+        }
     }
 
     /// The number of occupied slots, out of [`Tags::max_slots`].
@@ -164,22 +260,36 @@ impl Tags {
         if self.budget.has_journal { slots } else { slots.min(limits::MAX_TAG_TAILS) }
     }
 
-    /// The tags of `color` from `from` on whose last numbers are committed and at most `upto`, ascending.
-    pub(crate) fn slots<'a>(
-        &'a self,
+    /// The tags of `color` from `from` on whose last numbers are committed and at most `upto`, ascending. Unmerged
+    /// ones are left out: they are above the color's trim point and its released tags, and less than a second old.
+    pub(crate) fn slots(
+        &self,
         color: Color,
         from: &[u8],
         upto: SeqNum,
-    ) -> impl Iterator<Item = (Vec<u8>, SeqNum)> + use<'a> {
-        let changed = self.uncommitted.get(&color);
-        let committed = self.committed.lasts(color, from, upto);
-        committed.filter(move |(tag, _)| changed.is_none_or(|it| !it.lasts.contains_key(&tag[..])))
+    ) -> impl Iterator<Item = Result<(Vec<u8>, SeqNum), Miss>> + use<'_> {
+        let is_changed =
+            move |tag: &[u8]| self.recent.get(color, tag).is_some_and(|it| it.is_unmerged || it.last != it.committed);
+        self.committed
+            .lasts
+            .list(color, from, upto)
+            .filter(move |it| !it.as_ref().is_ok_and(|(tag, _)| is_changed(tag)))
     }
 
-    /// Some tags of `color` that have no number above `point`.
-    pub(crate) fn spent(&self, color: Color, point: SeqNum) -> Vec<Tag> {
-        let spent = self.slots(color, &[], point).filter(|(tag, last)| is_spent(tag, *last, point));
-        spent.take(MAX_LISTED_TAGS).filter_map(|(tag, _)| Tag::new(tag).ok()).collect()
+    /// Some wanted tags of `color` that have no number above `point`. They are none only if it has none.
+    pub(crate) fn spent(&self, color: Color, point: SeqNum, is_wanted: fn(&[u8]) -> bool) -> Result<Vec<Tag>, Miss> {
+        let mut spent = Vec::new();
+        for slot in self.slots(color, &[], point) {
+            match slot {
+                Err(miss) if spent.is_empty() => return Err(miss),
+                Ok((tag, last)) if spent.len() < MAX_LISTED_TAGS => {
+                    spent
+                        .extend((is_spent(&tag, last, point) && is_wanted(&tag)).then(|| Tag::new(tag).ok()).flatten());
+                }
+                _ => break,
+            }
+        }
+        Ok(spent)
     }
 
     /// The number of slots that `color` occupies.
@@ -189,12 +299,12 @@ impl Tags {
     }
 
     /// Whether `tag` would occupy another slot.
-    pub(crate) fn is_new(&self, color: Color, tag: &Tag) -> bool {
-        occupies_slot(color, tag)
+    pub(crate) fn is_new(&self, color: Color, tag: &Tag) -> Result<bool, Miss> {
+        Ok(occupies_slot(color, tag)
             && match producer_of_state(tag.as_bytes()) {
                 Some(producer) => self.state_tag(color, producer).is_none(),
-                None => self.last(color, tag).is_none(),
-            }
+                None => self.last(color, tag)?.is_none(),
+            })
     }
 
     /// The [state tag](STATE_SEPARATOR) of a producer that has a slot.
@@ -207,20 +317,19 @@ impl Tags {
             return Tag::new(tag.clone()).ok();
         }
         let (tag, _) = self.with_prefix(color, &prefix).next()?;
-        changed.is_none_or(|it| !it.lasts.contains_key(tag.as_bytes())).then_some(tag)
+        self.recent.get(color, tag.as_bytes()).is_none_or(|it| it.records == 0).then_some(tag)
     }
 
     /// The committed tags with a prefix, ascending.
     fn with_prefix(&self, color: Color, prefix: &[u8]) -> impl Iterator<Item = (Tag, SeqNum)> {
-        let tags = self.committed.lasts(color, prefix, SeqNum::MAX).take_while(|(tag, _)| tag.starts_with(prefix));
-        tags.filter_map(|(tag, last)| Some((Tag::new(tag).ok()?, last)))
+        self.committed.lasts.with_prefix(color, prefix).filter_map(|(tag, last)| Some((Tag::new(tag).ok()?, last)))
     }
 
     /// The state tag and the number of a producer's last committed record, if that had such a tag.
     pub(crate) fn producer_state(&self, color: Color, producer: &Tag) -> Option<(Tag, SeqNum)> {
         let prefix = [&producer.as_bytes()[..], &[STATE_SEPARATOR]].concat();
         let state = self.with_prefix(color, &prefix).next();
-        state.filter(|(_, last)| self.committed_last(color, producer) == Some(*last))
+        state.filter(|(_, last)| self.committed_last(color, producer).is_ok_and(|own| own == Some(*last)))
     }
 
     /// The committed holds of the transactions that are open in a color.
@@ -235,38 +344,52 @@ impl Tags {
     }
 
     /// Whether there are free slots for the tags of an append that are new to `color`.
-    pub(crate) fn has_slots_for(&self, color: Color, marks: &Marks) -> bool {
+    pub(crate) fn has_slots_for(&self, color: Color, marks: &Marks) -> Result<bool, Miss> {
         let free = self.max_slots().saturating_sub(self.occupied_slots());
-        let new = marks.tags.iter().map(|(_, tag)| tag).filter(|tag| self.is_new(color, tag));
-        marks.tags.len() <= free || new.collect::<FxHashSet<_>>().len() <= free
+        if marks.tags.len() <= free {
+            return Ok(true);
+        }
+        let (mut new, mut miss) = (FxHashSet::default(), None);
+        for (_, tag) in &marks.tags {
+            match self.is_new(color, tag) {
+                Ok(is_new) => new.extend(is_new.then_some(tag)),
+                Err(another) => miss = Some(another),
+            }
+        }
+        miss.filter(|_| new.len() <= free).map_or(Ok(new.len() <= free), Err)
     }
 
     /// Makes a committed change.
     fn apply(&mut self, color: Color, change: Change<'_>) {
-        self.committed.apply(color, change);
+        self.committed.apply(color, change, true);
         if let Some(changes) = &mut self.changes {
             changes.push(color, change);
         }
     }
 
+    /// Accounts for a change of a tag's undo records, which added `slots`. It has `had_records` before.
+    fn note_change(&mut self, id: Id, slots: isize, had_records: bool) {
+        let Known { color, tag, last, records, .. } = &self.recent[id];
+        if slots == 0 && !stays_in_memory(tag.as_bytes()) {
+            return;
+        }
+        self.added_slots += slots;
+        let changed = self.uncommitted.entry(*color).or_default();
+        changed.added_slots += slots;
+        if is_hold(tag) {
+            changed.holds = changed.holds + usize::from(*records > 0) - usize::from(had_records);
+        }
+        track_state(&mut changed.states, tag, *records > 0 && last.is_some());
+        if *changed == Uncommitted::default() {
+            self.uncommitted.remove(color);
+        }
+    }
+
     /// Accounts for a record that has left the undo log.
-    fn retire(&mut self, undo: &UndoRecord, is_undone: bool) {
-        let Some(changed) = self.uncommitted.get_mut(&undo.color) else { return };
-        let Some((last, records)) = changed.lasts.get_mut(undo.tag.as_bytes()) else { return };
-        changed.added_slots -= added_slots(undo.before, undo.after);
-        self.added_slots -= added_slots(undo.before, undo.after);
-        if is_undone {
-            *last = undo.before;
-        }
-        *records -= 1;
-        track_state(&mut changed.states, &undo.tag, *records > 0 && last.is_some());
-        if *records == 0 {
-            changed.lasts.remove(undo.tag.as_bytes());
-            changed.holds -= usize::from(is_hold(&undo.tag));
-        }
-        if changed.lasts.is_empty() {
-            self.uncommitted.remove(&undo.color);
-        }
+    fn retire(&mut self, undo: &UndoRecord) {
+        self.recent[undo.id].records -= 1;
+        self.recent.enqueue(undo.id);
+        self.note_change(undo.id, -added_slots(undo.before, undo.after), true);
     }
 
     /// Evaluates an append that the entry at `lsn` numbers from `first` on, and updates its tags unless it is void.
@@ -277,9 +400,9 @@ impl Tags {
         first: SeqNum,
         marks: &Marks,
         guard_check: GuardCheck,
-    ) -> Outcome {
+    ) -> Result<Outcome, Miss> {
         let outcome = match guard_check {
-            GuardCheck::After(previous_last) => self.evaluate(color, first, marks.condition.as_ref(), previous_last),
+            GuardCheck::After(previous_last) => self.evaluate(color, first, marks.condition.as_ref(), previous_last)?,
             GuardCheck::Placed => Outcome::Passed,
         };
         if let Some(condition) = marks.condition.clone() {
@@ -295,44 +418,66 @@ impl Tags {
             });
         }
         if let Outcome::Void(_) = outcome {
-            return outcome;
+            return Ok(outcome);
         }
         for (at, tag) in marks.tags.iter().filter(|(_, tag)| occupies_slot(color, tag)) {
             let Some(number) = first.plus(*at) else { continue };
-            self.set_last(lsn, color, tag, Some(number));
+            self.set_last(lsn, color, tag, Some(number))?;
         }
-        outcome
+        Ok(outcome)
     }
 
     /// Evaluates a guard. The first condition that fails supplies the actual value.
-    fn evaluate(&self, color: Color, first: SeqNum, guard: Option<&Guard>, previous_last: Option<SeqNum>) -> Outcome {
-        let mismatch = |condition: &Condition| match condition {
-            Condition::Tag { tag, last } => Some(self.last(color, tag)).filter(|actual| actual != last),
-            Condition::Tail(tail) => (*tail != first).then_some(Some(first)),
-            Condition::Decided(_) => None,
-        };
-        let actual = guard.and_then(|guard| match guard {
-            Guard::Extended(Extended::Chained(tag)) => {
-                Some(self.last(color, tag)).filter(|actual| previous_last.is_none() || *actual != previous_last)
+    fn evaluate(
+        &self,
+        color: Color,
+        first: SeqNum,
+        guard: Option<&Guard>,
+        previous_last: Option<SeqNum>,
+    ) -> Result<Outcome, Miss> {
+        if let Some(Guard::Extended(Extended::Chained(tag))) = guard {
+            let actual = self.last(color, tag)?;
+            return Ok(if actual.is_some() && actual == previous_last {
+                Outcome::Passed
+            } else {
+                Outcome::Void(actual)
+            });
+        }
+        for condition in guard.map_or(&[][..], Guard::conditions) {
+            let actual = match condition {
+                Condition::Tag { tag, last } => Some(self.last(color, tag)?).filter(|actual| actual != last),
+                Condition::Tail(tail) => (*tail != first).then_some(Some(first)),
+                Condition::Decided(_) => None,
+            };
+            if let Some(actual) = actual {
+                return Ok(Outcome::Void(actual));
             }
-            _ => guard.conditions().iter().find_map(mismatch),
-        });
-        actual.map_or(Outcome::Passed, Outcome::Void)
+        }
+        Ok(Outcome::Passed)
     }
 
     /// Commits the entry at `lsn`. Returns its void and pending appends.
     pub(crate) fn commit(&mut self, lsn: Lsn) -> BTreeMap<Start, Hidden> {
-        let count = self.undo_log.partition_point(|undo| undo.lsn <= lsn);
-        let undos = Vec::from_iter(self.undo_log.drain(..count));
-        for of_color in undos.chunk_by(|one, next| one.color == next.color) {
-            let lasts = of_color.iter().map(|undo| (&undo.tag.as_bytes()[..], undo.after));
-            self.committed.put_lasts(of_color[0].color, lasts);
-        }
-        for undo in undos {
-            self.retire(&undo, false);
-            if let Some(changes) = &mut self.changes {
-                changes.push_last(undo.color, &undo.tag, undo.after);
+        let mut recounted = Vec::new();
+        while let Some(undo) = self.undo_log.pop_front_if(|undo| undo.lsn <= lsn) {
+            let known = &mut self.recent[undo.id];
+            known.committed = undo.after;
+            if undo.before != undo.after && stays_in_memory(known.tag.as_bytes()) {
+                // Lookups by prefix need the sorted table.
+                write_last(&mut self.committed, &mut self.changes, known);
+            } else {
+                known.is_unmerged |= undo.before != undo.after;
             }
+            if undo.before.is_some() != undo.after.is_some() {
+                recounted.push((undo.id, undo.after.is_some()));
+            }
+            self.retire(&undo);
+        }
+        for of_color in recounted.chunk_by(|one, next| self.recent[one.0].color == self.recent[next.0].color) {
+            let color = self.recent[of_color[0].0].color;
+            let tags = of_color.iter().map(|(id, is_added)| (&self.recent[*id].tag.as_bytes()[..], *is_added));
+            self.committed.count(color, tags);
+            self.changes.iter_mut().for_each(|changes| changes.recount(color));
         }
         let appends = self.conditional_appends.remove(&lsn).unwrap_or_default();
         appends.into_iter().filter_map(|append| Some((append.at, append.hidden?))).collect()
@@ -343,16 +488,25 @@ impl Tags {
         self.conditional_appends.get(&lsn).into_iter().flatten().map(|append| (append.at, &append.condition))
     }
 
-    /// Forgets the tag's last number for the entry at `lsn`, unless it is above `upto`.
-    pub(crate) fn forget(&mut self, lsn: Lsn, color: Color, tag: &Tag, upto: SeqNum) {
-        if self.last(color, tag).is_some_and(|last| last <= upto) {
-            self.set_last(lsn, color, tag, None);
+    /// Notes that the entry at `lsn` trims a tag, and forgets its last number if that is at most `forget_upto`.
+    pub(crate) fn begin_trim(
+        &mut self,
+        lsn: Lsn,
+        color: Color,
+        tag: &Tag,
+        forget_upto: Option<SeqNum>,
+    ) -> Result<(), Miss> {
+        match self.last(color, tag)? {
+            Some(last) if Some(last) <= forget_upto => self.set_last(lsn, color, tag, None),
+            _ if stays_in_memory(tag.as_bytes()) => Ok(()),
+            // The commit needs it, and its page may be gone by then.
+            last => self.set_slot(lsn, color, tag, last),
         }
     }
 
     /// Sets the tag's last number for the entry at `lsn`. A producer's state tag loses its slot to the next one, or
     /// together with the producer's own tag.
-    pub(crate) fn set_last(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
+    pub(crate) fn set_last(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) -> Result<(), Miss> {
         let bytes = &tag.as_bytes()[..];
         let producer = match (producer_of_state(bytes), last) {
             (producer, Some(_)) => producer,
@@ -360,28 +514,25 @@ impl Tags {
             (_, None) => None,
         };
         if let Some(outdated) = producer.and_then(|producer| self.state_tag(color, producer)) {
-            self.set_slot(lsn, color, &outdated, None);
+            self.set_slot(lsn, color, &outdated, None)?;
         }
-        self.set_slot(lsn, color, tag, last);
+        self.set_slot(lsn, color, tag, last)
     }
 
-    fn set_slot(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
-        let changed = self.uncommitted.entry(color).or_default();
-        let entry = changed.lasts.entry(tag.as_bytes().clone());
-        changed.holds += usize::from(matches!(entry, Entry::Vacant(_)) && is_hold(tag));
-        let (current, records) = entry.or_insert_with(|| (self.committed.last(color, tag.as_bytes()), 0));
-        let before = std::mem::replace(current, last);
-        track_state(&mut changed.states, tag, last.is_some());
-        changed.added_slots += added_slots(before, last);
-        self.added_slots += added_slots(before, last);
+    fn set_slot(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) -> Result<(), Miss> {
+        let id = self.recent.load(color, tag, &self.committed.lasts)?;
+        let known = &mut self.recent[id];
+        let (before, had_records) = (std::mem::replace(&mut known.last, last), known.records > 0);
         match self.undo_log.back_mut() {
             // An entry is truncated as a whole.
-            Some(undo) if (undo.lsn, undo.color, &undo.tag) == (lsn, color, tag) => undo.after = last,
+            Some(undo) if (undo.lsn, undo.id) == (lsn, id) => undo.after = last,
             _ => {
-                *records += 1;
-                self.undo_log.push_back(UndoRecord { lsn, color, tag: tag.clone(), before, after: last });
+                known.records += 1;
+                self.undo_log.push_back(UndoRecord { lsn, id, before, after: last });
             }
         }
+        self.note_change(id, added_slots(before, last), had_records);
+        Ok(())
     }
 
     /// Tags of `color` that have no slot may have records up to this number.
@@ -406,9 +557,10 @@ impl Tags {
 
     /// Forgets all tags of a color.
     pub(crate) fn drop_color(&mut self, color: Color) {
-        if let Some(changed) = self.uncommitted.remove(&color) {
-            self.added_slots -= changed.added_slots;
-            self.undo_log.retain(|undo| undo.color != color);
+        self.merge_all();
+        self.added_slots -= self.uncommitted.remove(&color).map_or(0, |changed| changed.added_slots);
+        if self.recent.drop_color(color) {
+            self.undo_log.retain(|undo| self.recent[undo.id].color != color);
         }
         if self.committed.totals(color) != Default::default() || self.committed.trims(color).is_some() {
             self.apply(color, Change::ColorDropped);
@@ -421,7 +573,7 @@ impl Tags {
         let has_moved = Some(upto) > point
             && match self.trim_point(color, tag) {
                 Some(before) => before < upto,
-                None => self.committed_last(color, tag).or(self.released_upto(color)) > point,
+                None => self.last_before_commit(color, tag).or(self.released_upto(color)) > point,
             };
         if has_moved {
             self.apply(color, Change::TrimPoint(tag.as_bytes(), upto));
@@ -431,6 +583,7 @@ impl Tags {
 
     /// Drops the tag trim points that a trim of `color` up to `upto` has made redundant.
     pub(crate) fn on_color_trimmed(&mut self, color: Color, upto: SeqNum) {
+        self.merge_all();
         if self.may_lack_upto(color).or(self.released_upto(color)).is_some() {
             self.apply(color, Change::ColorTrimmed(upto));
         }
@@ -469,7 +622,8 @@ impl Tags {
     pub(crate) fn truncate(&mut self, upto: Lsn) {
         self.conditional_appends.split_off(&upto.next());
         while let Some(undo) = self.undo_log.pop_back_if(|undo| undo.lsn > upto) {
-            self.retire(&undo, true);
+            self.recent[undo.id].last = undo.before;
+            self.retire(&undo);
         }
     }
 
@@ -483,6 +637,14 @@ impl Tags {
     }
 }
 
+/// Puts a committed last number into the sorted table, and into the journal.
+fn write_last(committed: &mut Committed, changes: &mut Option<Changes>, known: &Known) {
+    committed.lasts.put(known.color, known.tag.as_bytes(), known.committed);
+    if let Some(changes) = changes {
+        codec::put(&mut changes.bytes, known.color, Change::Last(known.tag.as_bytes(), known.committed));
+    }
+}
+
 /// Updates [`Uncommitted::states`].
 fn track_state(states: &mut BTreeSet<Bytes>, tag: &Tag, has_last: bool) {
     if producer_of_state(tag.as_bytes()).is_none() {
@@ -493,6 +655,16 @@ fn track_state(states: &mut BTreeSet<Bytes>, tag: &Tag, has_last: bool) {
     } else {
         states.remove(tag.as_bytes());
     }
+}
+
+/// The tags whose last numbers a guard compares.
+fn tags_of(guard: &Guard) -> impl Iterator<Item = &Tag> {
+    let chained = if let Guard::Extended(Extended::Chained(tag)) = guard { Some(tag) } else { None };
+    let listed = guard.conditions().iter().filter_map(|condition| match condition {
+        Condition::Tag { tag, .. } => Some(tag),
+        Condition::Tail(_) | Condition::Decided(_) => None,
+    });
+    listed.chain(chained)
 }
 
 fn is_hold(tag: &Tag) -> bool {
@@ -527,275 +699,4 @@ pub(crate) fn parts(assign: &Assign, hidden_appends: &BTreeMap<Start, Hidden>) -
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use flexlog_protocol::quota::KEY_PREFIX;
-    use flexlog_protocol::{Epoch, Position, SessionId, ShardId};
-
-    const COLOR: Color = Color(7);
-
-    impl Tags {
-        pub(crate) fn restore(
-            lasts: impl IntoIterator<Item = (Color, Tag, SeqNum)>,
-            trims: impl IntoIterator<Item = (Color, Tag, SeqNum)>,
-        ) -> Self {
-            let mut tags = Self::default();
-            for (color, tag, last) in lasts {
-                tags.apply(color, Change::Last(tag.as_bytes(), Some(last)));
-            }
-            for (color, tag, upto) in trims {
-                tags.raise_trim(color, &tag, upto);
-            }
-            tags
-        }
-
-        fn lasts(&self) -> Vec<(Color, Tag, SeqNum)> {
-            let entry = |key: &[u8], last: &[u8]| {
-                split_key(key).map(|(color, tag)| (color, Tag::new(tag.to_vec()).unwrap(), number_of(last)))
-            };
-            self.committed.lasts_from(&[]).map_while(entry).collect()
-        }
-
-        fn trim_points(&self) -> Vec<(Color, Tag, SeqNum)> {
-            let of_color = |(color, _)| self.highest_trim_points(color).map(move |(tag, point)| (color, tag, point));
-            self.committed.trims_from(Color(0)).flat_map(of_color).collect()
-        }
-    }
-
-    fn n(counter: u32) -> SeqNum {
-        SeqNum::new(Epoch(1), counter)
-    }
-
-    fn tag(name: &'static str) -> Tag {
-        Tag::new(name).unwrap()
-    }
-
-    fn marks(tags: &[&'static str], condition: Option<Condition>) -> Marks {
-        Marks {
-            condition: condition.map(Guard::One),
-            tags: (0..).zip(tags).map(|(at, name)| (at, tag(name))).collect(),
-        }
-    }
-
-    fn if_last(name: &'static str, last: Option<SeqNum>) -> Option<Condition> {
-        Some(Condition::Tag { tag: tag(name), last })
-    }
-
-    #[test]
-    fn a_producer_has_one_state_through_any_commits_and_rollbacks() {
-        const OWN: &str = "idempotency-key:kafka:7";
-        const STATES: [&str; 2] = ["idempotency-key:kafka:7/a", "idempotency-key:kafka:7/b"];
-        for steps in 0..5_u32.pow(6) {
-            let mut tags = Tags::restore([(COLOR, tag("idempotency-key:kafka:70/a"), n(0))], []);
-            // The state after each entry.
-            let (mut log, mut commit) = (vec![None], 0);
-            for at in 0..6 {
-                let lsn = Lsn(log.len() as u64);
-                match steps / 5_u32.pow(at) % 5 {
-                    which @ (0 | 1) => {
-                        let state = tag(STATES[which as usize]);
-                        tags.set_last(lsn, COLOR, &tag(OWN), Some(n(at)));
-                        tags.set_last(lsn, COLOR, &state, Some(n(at)));
-                        log.push(Some((state, n(at))));
-                    }
-                    2 => {
-                        tags.forget(lsn, COLOR, &tag(OWN), n(at));
-                        log.push(None);
-                    }
-                    _ if commit + 1 == log.len() => {}
-                    3 => {
-                        commit += 1;
-                        tags.commit(Lsn(commit as u64));
-                    }
-                    _ => {
-                        log.pop();
-                        tags.truncate(Lsn(log.len() as u64 - 1));
-                    }
-                }
-                let has_state = log[log.len() - 1].is_some();
-                assert_eq!(tags.producer_state(COLOR, &tag(OWN)), log[commit], "{steps}");
-                assert_eq!(tags.occupied_slots(), if has_state { 3 } else { 1 }, "{steps}");
-                assert_eq!(tags.is_new(COLOR, &tag(STATES[0])), !has_state, "{steps}");
-            }
-        }
-    }
-
-    #[test]
-    fn tags_without_records_are_listed() {
-        let numbered = (0..5000).map(|at| (COLOR, Tag::new(format!("{at:04}")).unwrap(), n(at)));
-        let tags = Tags::restore(numbered, []);
-        assert_eq!(tags.spent(COLOR, n(1)), [tag("0000"), tag("0001")]);
-        assert_eq!((tags.spent(COLOR, n(4999)).len(), tags.occupied_slots()), (MAX_LISTED_TAGS, 5000));
-        assert_eq!(tags.spent(Color(8), n(9)), []);
-    }
-
-    #[test]
-    fn only_the_first_of_two_appends_with_the_same_condition_succeeds() {
-        let mut tags = Tags::default();
-        let mut number = |lsn, at, marks| tags.number(Lsn(lsn), COLOR, n(at), &marks, GuardCheck::After(None));
-        assert_eq!(number(1, 0, marks(&["a", "b"], if_last("a", None))), Outcome::Passed);
-        assert_eq!(number(2, 2, marks(&["a"], if_last("a", None))), Outcome::Void(Some(n(0))));
-        assert_eq!(number(2, 3, marks(&["a"], if_last("a", Some(n(0))))), Outcome::Passed);
-        assert_eq!(
-            number(3, 4, marks(&["a"], if_last("b", Some(n(1))))),
-            Outcome::Passed,
-            "a void append does not change its tags"
-        );
-        assert_eq!(number(4, 5, marks(&[], if_last("c", Some(n(1))))), Outcome::Void(None));
-        assert_eq!((tags.last(COLOR, &tag("a")), tags.last(COLOR, &tag("b"))), (Some(n(4)), Some(n(1))));
-        let condition = if_last("a", None).map(Guard::One);
-        assert!(tags.conditions_of(Lsn(2)).any(|(at, it)| (at, Some(it)) == ((COLOR, n(2)), condition.as_ref())));
-        assert_eq!(tags.last(Color(8), &tag("a")), None, "each color has its own tags");
-        let void = |counter| ((COLOR, n(counter)), Hidden::Void);
-        assert_eq!(
-            (tags.commit(Lsn(2)), tags.commit(Lsn(3)), tags.commit(Lsn(4))),
-            (BTreeMap::from([void(2)]), BTreeMap::new(), BTreeMap::from([void(5)]))
-        );
-    }
-
-    #[test]
-    fn a_tail_condition_compares_the_next_number() {
-        let mut tags = Tags::default();
-        let mut number =
-            |at, condition| tags.number(Lsn(1), COLOR, n(at), &marks(&[], Some(condition)), GuardCheck::After(None));
-        assert_eq!(number(4, Condition::Tail(n(4))), Outcome::Passed);
-        assert_eq!(number(5, Condition::Tail(n(4))), Outcome::Void(Some(n(5))));
-    }
-
-    #[test]
-    fn uncommitted_changes_can_be_undone_and_are_in_no_checkpoint() {
-        let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a"], None), GuardCheck::After(None));
-        tags.commit(Lsn(1));
-        tags.number(Lsn(2), COLOR, n(1), &marks(&["a", "b"], None), GuardCheck::After(None));
-        tags.number(Lsn(3), COLOR, n(3), &marks(&["a"], if_last("a", None)), GuardCheck::After(None));
-        tags.number(Lsn(3), COLOR, n(4), &marks(&["a"], None), GuardCheck::After(None));
-        assert_eq!(tags.lasts(), [(COLOR, tag("a"), n(0))]);
-        tags.commit(Lsn(2));
-        assert_eq!(tags.lasts(), [(COLOR, tag("a"), n(1)), (COLOR, tag("b"), n(2))]);
-        tags.truncate(Lsn(2));
-        assert_eq!((tags.last(COLOR, &tag("a")), tags.occupied_slots()), (Some(n(1)), 2));
-        assert!(tags.commit(Lsn(3)).is_empty(), "the truncated entry has no void appends");
-        let restored = Tags::restore(tags.lasts(), []);
-        assert_eq!((restored.last(COLOR, &tag("b")), restored.occupied_slots()), (Some(n(2)), 2));
-    }
-
-    #[test]
-    fn a_new_tag_needs_a_free_slot() {
-        let mut tags = Tags::restore([(COLOR, tag("a"), n(0))], []);
-        assert_eq!(tags.max_slots(), limits::MAX_TAG_TAILS);
-        tags.budget.has_journal = true;
-        assert!(tags.max_slots() / 4 * 3 > 10_000_000, "the share of one principal");
-        tags.budget.memory = TAG_SLOT_BYTES;
-        assert!(tags.has_slots_for(COLOR, &marks(&["a"], None)) && tags.has_slots_for(COLOR, &marks(&[], None)));
-        assert!(!tags.has_slots_for(COLOR, &marks(&["a", "b"], None)));
-        tags.number(Lsn(1), COLOR, n(1), &marks(&["b"], None), GuardCheck::After(None));
-        assert_eq!(tags.last(COLOR, &tag("b")), Some(n(1)), "another member has admitted it");
-    }
-
-    #[test]
-    fn forgetting_a_tag_with_its_records_frees_a_slot() {
-        let mut tags = Tags::restore([(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], []);
-        tags.budget.memory = 2 * TAG_SLOT_BYTES;
-        assert!(!tags.has_slots_for(COLOR, &marks(&["c"], None)));
-        tags.forget(Lsn(1), COLOR, &tag("a"), n(1));
-        assert!(tags.trim(COLOR, None, &tag("a"), n(1)));
-        tags.commit(Lsn(1));
-        assert!(tags.has_slots_for(COLOR, &marks(&["c"], None)));
-        assert!(tags.has_slots_for(COLOR, &marks(&["c", "c", "b"], None)), "a tag of several records takes one slot");
-    }
-
-    #[test]
-    fn wide_colors_have_no_last_numbers() {
-        let wide = Color::new(Position(1), true, 7).unwrap();
-        let mut tags = Tags::default();
-        tags.number(Lsn(1), wide, n(0), &marks(&["a"], None), GuardCheck::After(None));
-        assert_eq!((tags.last(wide, &tag("a")), tags.lasts()), (None, vec![]));
-    }
-
-    #[test]
-    fn a_run_is_split_at_void_and_pending_appends() {
-        let session = SessionId { epoch: Epoch(1), lsn: Lsn(2) };
-        let token = Token { shard: ShardId(0), session, seq: 1 };
-        let run = Assign { token, tokens: 5, records: 2, color: COLOR, first: n(10) };
-        let void = Some(Hidden::Void);
-        let pending = Some(Hidden::Pending(token));
-        let at = |counter| (COLOR, n(counter));
-        let hidden_appends =
-            BTreeMap::from([(at(12), Hidden::Void), (at(14), Hidden::Void), (at(16), Hidden::Pending(token))]);
-        assert_eq!(
-            parts(&run, &hidden_appends),
-            [(n(10), 2, None), (n(12), 4, void), (n(16), 2, pending), (n(18), 2, None)]
-        );
-        let other = Assign { color: Color(8), ..run };
-        assert_eq!(parts(&other, &hidden_appends), [(n(10), 10, None)], "another color may have the same numbers");
-        assert_eq!(parts(&run, &BTreeMap::new()), [(n(10), 10, None)]);
-    }
-
-    #[test]
-    fn an_expired_key_holds_no_record_and_removes_none_by_itself() {
-        let mut tags = Tags::default();
-        tags.raise_trim(COLOR, &tag("a"), n(5));
-        tags.raise_trim(COLOR, &tag(KEY_PREFIX), n(3));
-        let is_removed = |number, names: &[&'static str]| {
-            let record = Record::with_tags("", names.iter().map(|name| tag(name)).collect()).unwrap();
-            tags.is_removed(COLOR, n(number), &record)
-        };
-        assert!(is_removed(3, &["a", "idempotency-key:1", "idempotency-key:=digest"]));
-        assert!(!is_removed(4, &["a", "idempotency-key:1"]));
-        assert!(!is_removed(3, &["idempotency-key:1"]) && !is_removed(3, &["a", "b", "idempotency-key:1"]));
-        assert!(!is_removed(3, &["a", "idempotency-key:kafka:1"]));
-    }
-
-    #[test]
-    fn a_record_is_removed_when_its_last_tag_is_trimmed() {
-        let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), GuardCheck::After(None));
-        tags.commit(Lsn(1));
-        let record =
-            |names: &[&'static str]| Record::with_tags("", names.iter().map(|name| tag(name)).collect()).unwrap();
-        assert_eq!(tags.may_lack_upto(COLOR), None);
-        assert!(tags.trim(COLOR, None, &tag("a"), n(5)));
-        assert!(!tags.trim(COLOR, None, &tag("a"), n(4)) && !tags.trim(COLOR, None, &tag("never used"), n(9)));
-        assert_eq!(tags.may_lack_upto(COLOR), Some(n(5)));
-        assert_eq!(tags.trim_point(COLOR, &tag("a")), Some(n(5)));
-        let is_removed = |number, names: &[&'static str]| tags.is_removed(COLOR, number, &record(names));
-        assert!(
-            is_removed(n(5), &["a"])
-                && !is_removed(n(6), &["a"])
-                && !is_removed(n(5), &["a", "b"])
-                && !is_removed(n(5), &[])
-        );
-        assert_eq!(tags.trim_points(), [(COLOR, tag("a"), n(5))]);
-        let restored = Tags::restore([], tags.trim_points());
-        assert!(restored.is_removed(COLOR, n(5), &record(&["a"])));
-    }
-
-    #[test]
-    fn a_forgotten_tag_behaves_like_an_unused_one() {
-        let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), GuardCheck::After(None));
-        tags.commit(Lsn(1));
-        tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
-        assert_eq!(
-            tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), GuardCheck::After(None)),
-            Outcome::Passed
-        );
-        assert_eq!(tags.lasts(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "the entry may be truncated");
-        tags.truncate(Lsn(1));
-        assert_eq!((tags.last(COLOR, &tag("a")), tags.occupied_slots()), (Some(n(0)), 2));
-
-        tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
-        assert!(tags.trim(COLOR, None, &tag("a"), n(0)), "its records are hidden until they are discarded");
-        tags.commit(Lsn(2));
-        assert!(!tags.trim(COLOR, None, &tag("c"), n(0)), "a tag without records occupies no slot");
-        assert_eq!((tags.lasts(), tags.committed.trim_count), (vec![(COLOR, tag("b"), n(1))], 1));
-        tags.on_color_trimmed(COLOR, n(0));
-        assert_eq!((tags.trim_points(), tags.committed.trim_count, tags.may_lack_upto(COLOR)), (vec![], 0, None));
-
-        // A request based on an older last number forgets nothing.
-        tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None), GuardCheck::After(None));
-        tags.forget(Lsn(4), COLOR, &tag("b"), n(1));
-        assert_eq!(tags.last(COLOR, &tag("b")), Some(n(7)));
-    }
-}
+mod tests;

@@ -353,6 +353,7 @@ impl Harness {
             committed: self.committed,
             staged,
             marks,
+            pages: None,
         };
         let mut next = Self::from_recovered(recovered);
         for append in self.staged.values() {
@@ -749,7 +750,7 @@ fn a_color_that_was_only_queried_has_no_numbers() {
     let (mut harness, session) = Harness::serving();
     harness.commit(Body::EpochEnd { color: Color(9), end: n(1, 0), next: Epoch(2) });
     harness.settle(session, 1, "a", n(1, 0));
-    assert_eq!(harness.replica.numbered_colors().collect::<Vec<_>>(), [COLOR]);
+    assert_eq!(harness.replica.numbered_colors(|_| true).collect::<Vec<_>>(), [COLOR]);
 }
 
 #[test]

@@ -169,6 +169,11 @@ impl Index {
         self.colors.len()
     }
 
+    /// Those colors, in any order.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = Color> {
+        self.colors.iter().map(|(color, _)| *color)
+    }
+
     /// The number of distinct tags in each color, added up.
     pub(crate) fn tags(&self) -> usize {
         self.other_tags + self.of_last(ColorIndex::tags)

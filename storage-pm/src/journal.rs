@@ -3,7 +3,10 @@
 //! A background job turns the tail into a file. A checkpoint lists the durable files and contains the tail, so it
 //! relies on no job. A file is removed once a checkpoint that omits it is durable.
 //!
-//! A file `ID.journal` has only the journal's bytes. Its length and CRC32C are in the checkpoint.
+//! A file `ID.journal` has only the journal's bytes. Its length and CRC32C are in the checkpoint. So are those of each
+//! page file, `ID.pages`, which an opening does not read.
+
+mod pages;
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +17,7 @@ use bytes::Bytes;
 use flexlog_planted::planted_bug;
 use flexlog_protocol::Time;
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
-use flexlog_protocol::journal::{JOURNAL_CHUNK_BYTES, JournalStore, JournalWrite};
+use flexlog_protocol::journal::{JOURNAL_CHUNK_BYTES, JournalReady, JournalStore, JournalWrite, PageReader};
 use flexlog_protocol::media::Background;
 use rustc_hash::FxHashSet;
 use tracing::warn;
@@ -23,20 +26,39 @@ use crate::codec::{JournalFile, SavedJournal};
 use crate::layout::LogAddress;
 use crate::offload::PAUSE_MICROS;
 use crate::ssd::{Folder, Refusal, SsdError, lacks_descriptor, write_error};
+use pages::PageFiles;
 
 /// The chunks in memory at which a rewrite or a checkpoint should wait for a job.
 const MAX_TAIL_CHUNKS: usize = 8;
+/// The same for page files.
+const MAX_UNWRITTEN_FILES: usize = 8;
+/// The lowest id of a page file. The ids below it are those of the other files.
+const FIRST_PAGE_FILE: u64 = 1 << 63;
 /// The most files that one job removes.
 const REMOVALS_PER_JOB: usize = 64;
 /// The least time between two checks of a file for damage, in microseconds.
 const CHECK_MICROS: u64 = 10_000_000;
 
+fn has_pages(id: u64) -> bool {
+    id >= FIRST_PAGE_FILE
+}
+
 fn name_of(id: u64) -> String {
-    format!("{id:016x}.journal")
+    format!("{id:016x}.{}", if has_pages(id) { "pages" } else { "journal" })
 }
 
 fn id_of(name: &str) -> Option<u64> {
-    u64::from_str_radix(name.strip_suffix(".journal")?, 16).ok().filter(|id| name_of(*id) == name)
+    u64::from_str_radix(name.split_once('.')?.0, 16).ok().filter(|id| name_of(*id) == name)
+}
+
+/// The bytes of a checkpoint's journal, and the reader of its pages.
+pub(crate) fn read(folder: &Arc<dyn Folder>, saved: &SavedJournal) -> Result<(Vec<u8>, Arc<dyn PageReader>), Refusal> {
+    let mut bytes = Vec::new();
+    for file in saved.files.iter().filter(|file| !has_pages(file.id)) {
+        read_file(&**folder, *file, &mut bytes)?;
+    }
+    bytes.extend_from_slice(&saved.tail);
+    Ok((bytes, Arc::new(PageFiles(Arc::clone(folder)))))
 }
 
 /// Appends a file's bytes to `into`, and checks them.
@@ -84,6 +106,8 @@ struct Contents {
     tail_bytes: usize,
     /// The id of the file that is being written, and how many chunks of the tail it gets.
     writing: Option<(u64, usize)>,
+    /// The page files that are not durable yet.
+    unwritten: Vec<(u64, Bytes)>,
 }
 
 impl Contents {
@@ -113,6 +137,9 @@ pub(crate) struct Journal {
     rewrite: Contents,
     is_attached: bool,
     next_id: u64,
+    next_page_file: u64,
+    /// Replaced page files that the replica may still read.
+    retained: Vec<u64>,
     /// Replaced files, which the last checkpoint may still list.
     replaced: Vec<u64>,
     /// Files to remove once the log is durable up to an address.
@@ -129,24 +156,24 @@ pub(crate) struct Journal {
 impl Journal {
     /// Opens the journal of a durable checkpoint. Also returns its bytes.
     pub(crate) fn open(folder: Arc<dyn Folder>, saved: SavedJournal) -> Result<(Self, Vec<u8>), Refusal> {
-        let mut bytes = Vec::new();
-        for file in &saved.files {
-            read_file(&*folder, *file, &mut bytes)?;
-        }
-        bytes.extend_from_slice(&saved.tail);
+        let (bytes, _) = read(&folder, &saved)?;
         let mut current = Contents { files: saved.files, ..Contents::default() };
         current.push(saved.tail.into());
         let names = folder.list().map_err(|source| Refusal::Io { file: folder.describe(), source })?;
         let mut ids: Vec<u64> = names.iter().filter_map(|name| id_of(name)).collect();
         ids.sort_unstable();
         let listed: FxHashSet<u64> = current.ids().collect();
+        // A listed page file may be missing, and its id is used all the same.
+        let all = || ids.iter().chain(&listed);
         let journal = Self {
             folder,
             chunk_bytes: JOURNAL_CHUNK_BYTES,
             current,
             rewrite: Contents::default(),
             is_attached: false,
-            next_id: ids.last().map_or(1, |id| id.wrapping_add(1)),
+            next_id: all().filter(|id| !has_pages(**id)).max().map_or(1, |id| id + 1),
+            next_page_file: all().max().map_or(0, |id| id.wrapping_add(1)).max(FIRST_PAGE_FILE),
+            retained: Vec::new(),
             replaced: Vec::new(),
             removable: ids
                 .into_iter()
@@ -162,9 +189,9 @@ impl Journal {
         Ok((journal, bytes))
     }
 
-    /// The length of the journal's files.
+    /// The length of the journal's files, without its page files.
     pub(crate) fn file_bytes(&self) -> u64 {
-        self.current.files.iter().map(|file| file.len).sum()
+        self.current.files.iter().filter(|file| !has_pages(file.id)).map(|file| file.len).sum()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -180,10 +207,16 @@ impl Journal {
     /// Notes a checkpoint that ends at `end`.
     pub(crate) fn on_checkpoint(&mut self, has_journal: bool, end: LogAddress) {
         if !has_journal {
-            self.replaced.extend(std::mem::take(&mut self.current).ids());
+            self.replace_with(Contents::default());
         }
         planted_bug!(JournalRemovedBeforeCheckpoint => let end = LogAddress::default());
         self.removable.extend(self.replaced.drain(..).map(|id| (end, id)));
+    }
+
+    fn replace_with(&mut self, contents: Contents) {
+        for id in std::mem::replace(&mut self.current, contents).ids() {
+            if has_pages(id) { &mut self.retained } else { &mut self.replaced }.push(id);
+        }
     }
 
     /// Whether a checkpoint would free files.
@@ -213,6 +246,9 @@ impl Journal {
                 writes.push((self.next_id, contents.tail.clone()));
                 self.next_id += 1;
             }
+        }
+        if self.pause_until.is_none() {
+            writes.extend(self.rewrite.unwritten.iter().map(|(id, bytes)| (*id, vec![bytes.clone()])));
         }
         let removals = std::iter::from_fn(|| self.removable.pop_front_if(|(address, _)| *address <= durable));
         let removals: Vec<_> = removals.take(REMOVALS_PER_JOB).map(|(_, id)| name_of(id)).collect();
@@ -255,6 +291,12 @@ impl Journal {
         self.running = None;
         self.is_damaged |= outcome.is_damaged;
         for (id, result) in outcome.written {
+            if let Ok(file) = result
+                && self.rewrite.unwritten.extract_if(.., |(own, _)| *own == id).count() > 0
+            {
+                self.rewrite.files.push(file);
+                continue;
+            }
             let mut both = [&mut self.current, &mut self.rewrite].into_iter();
             let owner = both.find_map(|it| Some((it.writing.take_if(|(own, _)| *own == id)?.1, it)));
             match (result.map_err(|error| write_error(self.folder.describe(), error)), owner) {
@@ -284,10 +326,7 @@ fn is_damaged(folder: &dyn Folder, file: JournalFile) -> bool {
         Err(Refusal::Io { source, .. }) if lacks_descriptor(&source) => false,
         Err(_) => {
             let (folder, name) = (folder.describe(), name_of(file.id));
-            warn!(
-                folder,
-                name, "a file of the tag journal is damaged, and is written again from memory; check the disk"
-            );
+            warn!(folder, name, "a file of the tag journal is damaged, and is written again; check the disk");
             true
         }
     }
@@ -305,23 +344,39 @@ impl JournalStore for Journal {
                 self.removable.extend(std::mem::take(&mut self.rewrite).ids().map(|id| (LogAddress::default(), id)));
             }
             JournalWrite::AppendToRewrite(chunk) => self.rewrite.push(chunk),
+            JournalWrite::AddPageFile(id, bytes) => {
+                debug_assert!(id >= self.next_page_file);
+                self.next_page_file = id.wrapping_add(1);
+                self.rewrite.unwritten.push((id, bytes));
+            }
+            JournalWrite::ReleasePageFiles(ids) => {
+                self.replaced.extend(self.retained.extract_if(.., |id| ids.contains(id)));
+            }
             JournalWrite::FinishRewrite => {
-                self.replaced.extend(self.current.ids());
-                self.current = std::mem::take(&mut self.rewrite);
+                let rewrite = std::mem::take(&mut self.rewrite);
+                self.replace_with(rewrite);
                 self.is_damaged = false;
             }
             JournalWrite::Attach => self.is_attached = true,
         }
     }
 
-    fn is_ready_for_rewrite(&self) -> bool {
+    fn ready(&self) -> Option<JournalReady> {
+        let Contents { tail_bytes, unwritten, .. } = &self.rewrite;
+        let is_full = self.pause_until.is_some();
         // A rewrite keeps pace with the changes, which it gets too. On a full disk it ends in memory.
-        self.pause_until.is_some()
-            || self.rewrite.tail_bytes < (MAX_TAIL_CHUNKS * self.chunk_bytes).max(2 * self.current.tail_bytes)
+        let has_room = *tail_bytes < (MAX_TAIL_CHUNKS * self.chunk_bytes).max(2 * self.current.tail_bytes)
+            && unwritten.len() < MAX_UNWRITTEN_FILES;
+        (is_full || has_room).then_some(JournalReady {
+            is_damaged: self.is_damaged,
+            is_writing_pages: !unwritten.is_empty(),
+            is_full,
+            unused_file: self.next_page_file,
+        })
     }
 
-    fn is_damaged(&self) -> bool {
-        self.is_damaged
+    fn pages(&self) -> Arc<dyn PageReader> {
+        Arc::new(PageFiles(Arc::clone(&self.folder)))
     }
 }
 
@@ -335,8 +390,8 @@ mod tests {
         let (mut journal, _) = Journal::open(Arc::new(SimFolder::new()), SavedJournal::default()).unwrap();
         journal.set_chunk_bytes(1);
         journal.write_journal(JournalWrite::AppendToRewrite(vec![0; MAX_TAIL_CHUNKS].into()));
-        assert!(!journal.is_ready_for_rewrite());
+        assert!(journal.ready().is_none());
         journal.pause_until = Some(Time::default());
-        assert!(journal.is_ready_for_rewrite());
+        assert!(journal.ready().is_some_and(|ready| ready.is_full));
     }
 }

@@ -177,7 +177,8 @@ impl<D: Device> ReplicaStore<D> {
         let staged = staged.into_iter().map(|(_, _, staged)| staged).collect();
         marks.extend(staged_marks);
         marks.sort_unstable_by_key(|(token, _)| *token);
-        Ok((store, Recovered { fence, checkpoint, entries, committed, staged, marks }))
+        let pages = store.journal.as_ref().map(JournalStore::pages);
+        Ok((store, Recovered { fence, checkpoint, entries, committed, staged, marks, pages }))
     }
 
     /// Closes the store as if this opening had not reached [`crate::Intended::advance`], so that the next opening
@@ -668,6 +669,10 @@ impl<D: Device> LogStore for ReplicaStore<D> {
 
     fn scrub_area(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
         self.read_with(query, read::Purpose::ScrubArea, into)
+    }
+
+    fn area_colors(&self) -> Vec<Color> {
+        self.index.ids().collect()
     }
 
     fn scrub_files(&self, bytes: u64) -> Option<LaterScrub> {

@@ -172,6 +172,12 @@ impl Turn {
         Step::Done(Box::new(mem::take(&mut self.progress)))
     }
 
+    /// Whether [`Self::record`] may ask whether a record is pinned.
+    #[must_use]
+    pub fn is_sweeping(&self) -> bool {
+        self.phase == Phase::Sweep
+    }
+
     /// Takes the next record of a read, and returns whether to continue. A record `is_pinned` while a tag needs it.
     pub fn record(&mut self, number: SeqNum, record: &Record, is_pinned: impl FnOnce() -> bool) -> bool {
         assert!(self.is_reading && self.unread.contains(&number), "{number} was not asked for");

@@ -26,7 +26,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
-use flexlog_protocol::api::{Answer, Failure, ReplicaStatus, Request, SpentTags};
+use flexlog_protocol::api::{Answer, Failure, ReplicaStatus, Request};
 use flexlog_protocol::media::{Background, LogStore, Room};
 use flexlog_protocol::peer::{NodeMessage, Peer, ToLeader, ToMember};
 use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
@@ -675,12 +675,6 @@ impl<S: LogStore> Engine<S> {
     #[must_use]
     pub fn trim_point(&self, color: Color) -> Option<SeqNum> {
         self.members.get(self.reader_of(OWN)).and_then(|member| member.replica.trim_point(color))
-    }
-
-    /// A batch of the color's tags whose records are all trimmed.
-    #[must_use]
-    pub fn spent_tags(&self, color: Color) -> Option<SpentTags> {
-        self.members.get(self.reader_of(OWN)).map(|member| member.replica.spent_tags(color))
     }
 
     /// Passes [`Input::FindExcess`] to the member that answers the server's internal requests.

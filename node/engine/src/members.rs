@@ -1,10 +1,11 @@
 //! The members of a process and their stores: writes, memory fences, reads and background work.
 
 use std::mem;
+use std::sync::Arc;
 
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::block::Block;
-use flexlog_protocol::journal::IDLE_COLORS_LEVEL;
+use flexlog_protocol::journal::{IDLE_COLORS_LEVEL, Page, PageReader};
 use flexlog_protocol::media::{
     FenceId, FileScrub, Late, LaterRead, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanned,
     Scanning, StoreError,
@@ -68,6 +69,11 @@ impl SlowRead {
 
     pub(crate) fn of_scrub(index: usize, check: LaterScrub) -> Self {
         Self { index, fetch: None, read: Box::new(move || ReadResult::Scrub(check())) }
+    }
+
+    pub(crate) fn of_pages(index: usize, reader: Arc<dyn PageReader>, pages: Vec<Page>) -> Self {
+        let read = move || ReadResult::Input(Box::new(Input::Pages(reader.read(&pages))));
+        Self { index, fetch: None, read: Box::new(read) }
     }
 
     /// What to pass to [`Engine::read_done`] when the read reaches the archive, before its result.
@@ -768,15 +774,15 @@ impl<S: LogStore> Engine<S> {
             }
         }
         for (index, member) in self.members.iter_mut().enumerate() {
+            if member.failed.is_none() && member.replica.wants_pages() {
+                self.queue.push_back(Message::Member(index, Input::Tick));
+            }
             if member.failed.is_none()
-                && let Some(journal) = member.store.journal()
-                && journal.is_ready_for_rewrite()
+                && let Some(store) = member.store.journal().and_then(|journal| journal.ready())
+                && member.replica.wants_journal_rewrite(store.is_damaged)
             {
-                let is_damaged = journal.is_damaged();
-                if member.replica.wants_journal_rewrite(is_damaged) {
-                    mark!("a tag journal is rewritten");
-                    self.queue.push_back(Message::Member(index, Input::JournalReady { is_damaged }));
-                }
+                mark!("a tag journal is rewritten");
+                self.queue.push_back(Message::Member(index, Input::JournalReady(store)));
             }
             // Wait until the previous checkpoint is durable: only then does the store know whether it needs another.
             // Entries are not held back as appends are, so a store that is short of space cannot wait for a pause.

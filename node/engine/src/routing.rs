@@ -115,6 +115,18 @@ impl<S: LogStore> Engine<S> {
                         "its tags are in a journal, which this store cannot write: give it its SSD folder",
                     ),
                 },
+                Output::ReadPages(pages) => {
+                    let reader = self.members[index].store.journal().map(|journal| journal.pages());
+                    self.reads.extend(reader.map(|reader| crate::SlowRead::of_pages(index, reader, pages)));
+                }
+                Output::PageDamaged(why) => {
+                    self.members[index].damaged += 1;
+                    tracing::error!(
+                        replica = %from, why,
+                        "a page of tags is damaged. The replica copies them from another one at the shard's next write; \
+                         without another one, restore a backup"
+                    );
+                }
                 Output::Fetch(fetch) => self.fetch(index, fetch),
                 Output::Scan(fetch) => self.scan(index, fetch),
                 Output::Summarize { query, fallback } => self.summarize(index, query, *fallback),

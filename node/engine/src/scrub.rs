@@ -32,8 +32,8 @@ enum Stage {
     #[default]
     Paused,
     Files,
-    /// The colors from this one on.
-    Area(Color),
+    /// The remaining colors in the area, last first.
+    Area(Vec<Color>),
 }
 
 /// Progress of one store's scrub.
@@ -108,7 +108,9 @@ impl<S: LogStore> Member<S> {
     }
 
     fn begin_area_scrub(&mut self) {
-        self.scrub.stage = Stage::Area(Color(0));
+        let mut colors = self.store.area_colors();
+        colors.sort_unstable_by(|one, other| other.cmp(one));
+        self.scrub.stage = Stage::Area(colors);
     }
 }
 
@@ -140,16 +142,17 @@ impl<S: LogStore> Engine<S> {
                         }
                         None => member.begin_area_scrub(),
                     },
-                    Stage::Area(from) => {
-                        let Some(color) = member.replica.colors_from(*from).next() else {
+                    Stage::Area(colors) => {
+                        let Some(color) = colors.pop() else {
                             scrub.stage = Stage::Paused;
                             scrub.passes += 1;
                             scrub.ended = Some(now);
                             scrub.due = scrub.began.after(PASS_MICROS).max(now);
                             break;
                         };
-                        *from = Color(color.0 + 1);
-                        scrub.ranges.push((color, SeqNum::MIN..end_in_area(&member.store, color)));
+                        if member.replica.knows(color) {
+                            scrub.ranges.push((color, SeqNum::MIN..end_in_area(&member.store, color)));
+                        }
                     }
                 }
             }

@@ -363,7 +363,7 @@ pub async fn nameless_colors<'a>(
     let named = metadata.colors_of(shard).await?;
     let mut colors: BTreeMap<Color, &Path> = BTreeMap::new();
     for (path, core) in logs {
-        let nameless = core.numbered_colors().filter(|color| named.binary_search(color).is_err());
+        let nameless = core.numbered_colors(|color| named.binary_search(&color).is_err());
         colors.extend(nameless.map(|color| (color, *path)));
     }
     // A log that lags may still have forgotten colors. Any color created since then numbers in a later epoch.
@@ -381,7 +381,9 @@ pub async fn nameless_colors<'a>(
 pub async fn filled_colors(metadata: &dyn Metadata, logs: &[Log<'_>]) -> Result<Vec<Color>, OperationError> {
     let transfers = operations::cluster(metadata).await?.map(|cluster| cluster.transfers()).unwrap_or_default();
     let is_open = |to: &Color| {
-        logs.iter().any(|(_, core)| core.phase(*to) == Phase::Open && core.numbered_colors().any(|color| color == *to))
+        logs.iter().any(|(_, core)| {
+            core.phase(*to) == Phase::Open && core.numbered_colors(|color| color == *to).next().is_some()
+        })
     };
     Ok(transfers.iter().filter(|it| it.failure.is_none()).map(|it| it.to).filter(is_open).collect())
 }

@@ -28,8 +28,8 @@ pub(crate) struct Folders {
 }
 
 impl Folders {
-    pub(crate) fn at(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), ssd: None, json: false }
+    pub(crate) fn at(dir: &Path, ssd: Option<&Path>) -> Self {
+        Self { dir: dir.to_owned(), ssd: ssd.map(Path::to_owned), json: false }
     }
 
     /// Each replica's folder, and where its SSD files are if it is not the usual place.

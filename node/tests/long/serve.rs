@@ -15,6 +15,7 @@ mod joining;
 mod late_requests;
 mod lookups;
 mod many_colors;
+mod many_tags;
 mod options;
 #[cfg(feature = "quic")]
 mod quic;

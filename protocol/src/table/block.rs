@@ -113,7 +113,7 @@ impl Block {
 
     /// Returns the value of the entry at the offset `at`, turns `key` from the previous key into its own, and advances.
     #[inline]
-    pub(super) fn step(&self, at: &mut usize, key: &mut Vec<u8>) -> Option<Range<usize>> {
+    pub fn step(&self, at: &mut usize, key: &mut Vec<u8>) -> Option<Range<usize>> {
         let entry = read(&self.bytes, *at)?;
         key.truncate(entry.shared);
         key.extend_from_slice(entry.suffix);
@@ -136,6 +136,8 @@ impl Block {
 
     #[inline]
     fn find(&self, key: &[u8]) -> Place<'_> {
+        // Each entry's place depends on the previous one. These loads do not, so their cache misses overlap.
+        std::hint::black_box(self.bytes.iter().step_by(64).fold(0, |all, byte| all | byte));
         let (mut at, mut shared) = (0, 0);
         while let Some(entry) = read(&self.bytes, at) {
             if entry.shared < shared {
@@ -156,14 +158,20 @@ impl Block {
     }
 
     /// The offset of the first entry at or above `key`. [`Self::step`] may take `key` for the previous one there.
-    pub(super) fn offset_of(&self, key: &[u8]) -> usize {
+    #[must_use]
+    pub fn offset_of(&self, key: &[u8]) -> usize {
         self.find(key).at
     }
 
     #[inline]
-    pub(super) fn get(&self, key: &[u8]) -> Option<&[u8]> {
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let place = self.find(key);
         place.next.filter(|_| place.is_found).map(|(entry, _)| entry.value)
+    }
+
+    pub(super) fn ceiling(&self, key: &[u8]) -> Option<&[u8]> {
+        self.find(key).next.map(|(entry, _)| entry.value)
     }
 
     /// Sets or removes a key's value. Passes the previous one to `on_previous`.
@@ -267,6 +275,11 @@ impl Builder {
     }
 
     #[must_use]
+    pub fn len(&self) -> usize {
+        self.block.len
+    }
+
+    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.block.len == 0
     }
@@ -274,6 +287,11 @@ impl Builder {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.block.quarters() >= 4
+    }
+
+    #[must_use]
+    pub fn last_key(&self) -> &[u8] {
+        &self.last
     }
 
     /// Returns the block so far, and starts the next.

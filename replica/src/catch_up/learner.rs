@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use flexlog_protocol::journal::JournalReady;
 use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::refill::CopyRange;
 use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits, mark};
@@ -85,6 +86,7 @@ impl Learner {
     /// Asks `donor` for a snapshot at or above `min_commit`. It may send only the changes to `base`.
     pub(crate) fn start(donor: ReplicaId, min_commit: Lsn, log: &ShardLog, base: Option<Tables>, io: &mut Io) -> Self {
         let copy = io.next_copy(CopyPurpose::CatchUp);
+        // Without this, a donor of the preceding release would send all chunks at once.
         io.send_peer(donor, PeerMessage::NextState { copy });
         if base.is_some() {
             io.send_peer(donor, PeerMessage::HasState { copy, commit: log.commit() });
@@ -144,10 +146,10 @@ impl Learner {
     }
 
     /// Writes a chunk of the snapshot's tags.
-    pub(crate) fn save(&mut self, io: &mut Io) -> Option<Snapshot> {
+    pub(crate) fn save(&mut self, store: JournalReady, io: &mut Io) -> Option<Snapshot> {
         let Step::Saving(snapshot) = &mut self.step else { return None };
         io.send_leader(ToLeader::Learning);
-        if !snapshot.journal.advance_rewrite(&mut snapshot.state, io) {
+        if !snapshot.journal.advance_rewrite(store, &mut snapshot.state, io) {
             return None;
         }
         let snapshot = std::mem::take(&mut **snapshot);

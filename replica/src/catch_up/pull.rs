@@ -1,5 +1,5 @@
 //! Appends the leader's entries to the log. An entry that numbers a missing append is blocked, with all later entries,
-//! until the append has arrived from its client or has been pulled from a peer.
+//! until the append has arrived from its client or has been pulled from a peer. So is one that needs pages of tags.
 
 mod answers;
 mod in_flight;
@@ -21,6 +21,7 @@ use crate::message::{CopyPurpose, Persist};
 use crate::session::{Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::state::{Origin, State, runs_of};
+use crate::tags::Misses;
 
 /// Microseconds after which a pull or its answer is presumed lost, and the next member is asked.
 const RETRY_MICROS: u64 = 200_000;
@@ -30,6 +31,9 @@ const MAX_RETRIED: usize = 1024;
 const MAX_REPLAYED: usize = 1024;
 /// How long an entry waits for appends that are probably on their way from their client, in microseconds.
 const GRACE_MICROS: u64 = 1_000;
+/// How long a member with a damaged page accepts no entries, in microseconds. Its leader then drops it, and it copies
+/// all tags from another member. If that does not happen, only entries that need the page wait any longer.
+const ABSTAIN_MICROS: u64 = 5_000_000;
 
 /// Holds back the leader's entries until the appends that they number have been fetched from a peer.
 #[derive(Debug, Default)]
@@ -70,6 +74,9 @@ pub(crate) struct Puller {
     forgotten: BTreeSet<Token>,
     /// The peers that have said that they lack records, since an entry was last appended.
     lacking: BTreeSet<ReplicaId>,
+    /// The pages that the next entry waits for.
+    misses: Misses,
+    abstains_until: Option<Time>,
     pub(crate) in_flight: InFlight,
     pub(crate) verifier: Verifier,
 }
@@ -100,7 +107,7 @@ impl Puller {
 
     /// Drops the blocked entries and all pulls. A leader will resend or replace them.
     pub(crate) fn reset(&mut self) {
-        *self = Self { last_donor: self.last_donor, ..Self::default() };
+        *self = Self { last_donor: self.last_donor, abstains_until: self.abstains_until, ..Self::default() };
     }
 
     /// Whether a blocked entry waits for this append.
@@ -186,6 +193,10 @@ impl Puller {
             return self.append(entry, state, io);
         }
         if is_new {
+            if self.is_blocked() {
+                // Its pages are read together with those of the earlier entries.
+                state.load_tags(entry, &[]);
+            }
             let is_quiet = matches!(io.reporting, Some(Reporting::Quiet { .. }));
             for token in missing(entry, &state.sessions) {
                 // It must not overtake an append that is still in its grace.
@@ -242,8 +253,19 @@ impl Puller {
 
     /// Whether the store has accepted all appends that the next entry numbers, and they are the right ones. It may
     /// still refuse a write in flight, and the entry would then number missing records.
-    fn is_ready(&mut self, entry: &Entry, state: &State, io: &mut Io) -> bool {
+    fn is_ready(&mut self, entry: &Entry, state: &mut State, io: &mut Io) -> bool {
         if !slots(entry, &state.sessions).all(|(_, slot)| slot.is_some_and(|slot| slot.state != SlotState::Staging)) {
+            return false;
+        }
+        if !state.tags.is_damaged() {
+            self.abstains_until = None;
+        } else if !self.peers(state, io.id).is_empty()
+            && io.now < *self.abstains_until.get_or_insert(io.now.after(ABSTAIN_MICROS))
+        {
+            return false;
+        }
+        if !self.misses.are_none(|| state.load_tags(entry, &[])) {
+            mark!("an entry waits for a page of tags");
             return false;
         }
         let verdict = self.verifier.judge(entry, state, io);

@@ -1,7 +1,6 @@
 //! Sends the donor's state to learners.
 //!
-//! A learner that has announced it asks for each chunk after the first, so that neither the engine nor the link handles
-//! a large state at once. Any other learner gets all chunks together.
+//! A learner asks for each chunk after the first, so that neither the engine nor the link handles a large state at once.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +45,11 @@ impl Transfer {
     /// Sends a chunk. Returns whether more follow.
     fn send(&mut self, peer: ReplicaId, chunk_bytes: usize, io: &mut Io) -> bool {
         let Self { copy, same, upto, .. } = *self;
+        if self.encoder.is_stuck() {
+            let why = format!("a page of the tags of replica {} is damaged", io.id);
+            io.send_peer(peer, PeerMessage::CannotCopy { copy, why, damaged: true });
+            return false;
+        }
         let (piece, whole) = self.encoder.next_chunk(chunk_bytes.div_ceil(PIECES_PER_CHUNK));
         io.send_peer(peer, PeerMessage::CopyState { copy, same, upto, piece, whole });
         self.due = io.now.after(IDLE_MICROS);
@@ -59,8 +63,6 @@ impl Transfer {
 pub(crate) struct Snapshots {
     /// Requests that wait for the local commit to reach their `min_commit`.
     requests: Vec<SnapshotRequest>,
-    /// The copy for which each peer has announced that it asks for chunks.
-    paced: BTreeMap<ReplicaId, u64>,
     /// The copy for which each peer has named the commit of its own state, and that commit.
     known: BTreeMap<ReplicaId, (u64, Lsn)>,
     transfers: BTreeMap<ReplicaId, Transfer>,
@@ -86,24 +88,21 @@ impl Snapshots {
             // Without a pause, a learner in the same engine would keep it from its clients.
             transfer.due = now.after(STEP_PAUSE_MICROS);
             transfer.is_asked = true;
-        } else {
-            self.paced.insert(peer, copy);
         }
     }
 
     /// Answers the requests that the commit has reached.
-    pub(crate) fn start(&mut self, state: &State, pin: &mut Pin, journal: &Journal, io: &mut Io) {
+    pub(crate) fn start(&mut self, state: &mut State, pin: &mut Pin, journal: &Journal, io: &mut Io) {
         let (upto, chunk_bytes) = (state.log.commit(), journal.chunk_bytes());
         for SnapshotRequest { peer, copy, runs, .. } in self.requests.extract_if(.., |it| it.min_commit <= upto) {
+            state.tags.merge_all();
             pin.start(peer, upto, io.now);
             let same = state.log.common_prefix_end(&runs);
             io.send_peer(peer, PeerMessage::Refill { copy, message: RefillMessage::Offer });
             let known = self.known.remove(&peer).filter(|(of, commit)| *of == copy && *commit <= same.min(upto));
             let encoder = Encoder::new(state, journal, known.map(|(_, commit)| commit));
             let mut transfer = Transfer { copy, same, upto, encoder, due: io.now, is_asked: true };
-            if self.paced.remove(&peer) != Some(copy) {
-                while transfer.send(peer, chunk_bytes, io) {}
-            } else if transfer.send(peer, chunk_bytes, io) {
+            if transfer.send(peer, chunk_bytes, io) {
                 self.transfers.insert(peer, transfer);
             }
         }

@@ -8,12 +8,14 @@ use flexlog_protocol::transfer::{Command, PhaseChange};
 use flexlog_protocol::{Color, Epoch, Lsn, Position};
 use prost::Message as _;
 
+use super::pass::Pass;
 use super::{
     AnswerBytes, DecisionBytes, Decoder, Encoder, FORGOTTEN_COLOR, IDLE_COLOR, Journal, Listed, PendingRangeBytes,
     SessionBytes, StateBytes, VERSION, ViewBytes, encode_color, encode_condition, encode_head, put_field,
 };
 use crate::session::Marked;
 use crate::state::State;
+use crate::tags::PageWriter;
 
 const UPTO: Lsn = Lsn(9);
 
@@ -39,6 +41,11 @@ pub fn checkpoint(input: &[u8]) -> Option<()> {
     let (_, state) = Journal::recover(UPTO, &Bytes::copy_from_slice(input)).ok()?;
     assert!(PackedHoles::of_checkpoint(input).is_some(), "the store must find the holes too");
     state.log.validate().unwrap();
+    if state.tags.base().is_some() {
+        // No page is ever read.
+        let _ = (state.tags.last(Color(1), &tag()), state.tags.spent(Color(1), number(9), |_| true));
+        return Some(());
+    }
     let plain = snapshot(&state, false);
     for written in [plain.clone(), snapshot(&state, true)] {
         let mut decoder = Decoder::default();
@@ -60,8 +67,9 @@ pub fn checkpoint_seeds() -> Vec<Vec<u8>> {
             known.hole(number(8), 2).unwrap();
             known.end_epoch(number(10), Epoch(3)).unwrap();
         });
-        state.tags.set_last(Lsn(0), color, &tag(), Some(number(5)));
+        state.tags.set_last(Lsn(0), color, &tag(), Some(number(5))).unwrap();
         state.tags.commit(Lsn(0));
+        state.tags.merge_all();
         state.tags.raise_trim(color, &tag(), number(3));
         state.tags.raise_released(color, number(2));
     }
@@ -72,12 +80,17 @@ pub fn checkpoint_seeds() -> Vec<Vec<u8>> {
     put_field(&mut blocks, IDLE_COLOR, &[&6_u64.to_be_bytes(), &idle]);
     put_field(&mut blocks, FORGOTTEN_COLOR, &[&5_u64.to_be_bytes()]);
 
+    let (mut pass, mut paged) = (Pass::new(true), Vec::new());
+    pass.pages = Some(PageWriter::new(1, 100));
+    pass.encode(state.colors.states(), state.tags.committed(), usize::MAX, &mut paged);
+    paged.extend(encode_head(&state, Listed::Active, Vec::new()));
+
     state.colors.update(Color(1), |known| known.remove(&run_of(number(4), 1)));
     state.commit_trim(Color(1), number(1));
     state.tags.drop_color(Color(2));
     let journal = state.tags.changes.take().unwrap().bytes;
     let head = encode_head(&state, Listed::AllColorsAfterJournal, Vec::new());
-    vec![plain, blocks, [journal, head].concat(), with_sessions().encode_to_vec()]
+    vec![plain, blocks, paged, [journal, head].concat(), with_sessions().encode_to_vec()]
 }
 
 fn with_sessions() -> StateBytes {

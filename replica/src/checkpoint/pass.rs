@@ -3,18 +3,19 @@
 use flexlog_protocol::table::{Builder, Rank, Scan};
 use flexlog_protocol::{Color, SeqNum};
 
-use super::{IDLE_COLORS, LASTS, put_field};
+use super::{HAS_TOTALS, IDLE_COLORS, LASTS, PAGE_INDEX, TOTALS_BLOCK, put_field};
 use crate::color::ColorStates;
-use crate::tags::{Change, Committed, codec, number_of, split_key};
+use crate::tags::{Change, Committed, Miss, PageWriter, codec, number_of, split_key, stays_in_memory, with_value};
 
 /// What an entry that is skipped counts against a step's bytes.
 const SKIPPED_BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug)]
 enum Section {
+    Start,
     IdleColors,
     Lasts,
-    Released,
+    Totals,
     Trims,
 }
 
@@ -26,6 +27,13 @@ pub(super) struct Pass {
     section: Option<Section>,
     /// The section continues at this key: a color's id in big-endian order, and a tag.
     key: Vec<u8>,
+    /// Keeps the page at which it continues.
+    miss: Miss,
+    /// Gets the last numbers, if they go into pages.
+    pub(super) pages: Option<PageWriter>,
+    /// If it replaces a base, `kept` gets those that went into no page, for the caller to take.
+    pub(super) replaces_base: bool,
+    pub(super) kept: Vec<(Color, Vec<u8>, SeqNum)>,
 }
 
 /// The output of one step.
@@ -45,24 +53,15 @@ impl Step<'_> {
         true
     }
 
-    /// Encodes the wanted entries as blocks. Returns the next key, if the step becomes full.
-    fn put_blocks(
-        &mut self,
-        field: u32,
-        mut scan: Scan<impl Rank>,
-        is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> Option<Vec<u8>> {
+    /// Encodes a table as blocks. Returns the next key, if the step becomes full.
+    fn put_blocks(&mut self, field: u32, mut scan: Scan<impl Rank>) -> Option<Vec<u8>> {
         let mut block = Builder::default();
         while let Some((key, value)) = scan.next_entry() {
             if self.into.len() >= self.limit {
                 self.end_block(field, &mut block);
                 return Some(key.to_vec());
             }
-            if is_wanted(key) {
-                block.push(key, value);
-            } else {
-                self.limit = self.limit.saturating_sub(SKIPPED_BYTES);
-            }
+            block.push(key, value);
             if block.is_full() {
                 self.end_block(field, &mut block);
             }
@@ -80,20 +79,28 @@ impl Step<'_> {
 
 impl Pass {
     pub(super) fn new(has_blocks: bool) -> Self {
-        let section = if has_blocks { Section::IdleColors } else { Section::Lasts };
-        Self { has_blocks, section: Some(section), key: Vec::new() }
+        let section = if has_blocks { Section::Start } else { Section::Lasts };
+        let (key, miss, pages, kept) = Default::default();
+        Self { has_blocks, section: Some(section), key, miss, pages, replaces_base: false, kept }
     }
 
-    /// Appends entries until `into` has `limit` bytes. Returns whether the pass is complete.
+    /// Appends entries until `into` has `limit` bytes, or a page is missing. Returns whether the pass is complete.
     pub(super) fn encode(&mut self, colors: &ColorStates, tags: &Committed, limit: usize, into: &mut Vec<u8>) -> bool {
         let step = &mut Step { into, limit };
         while let Some(section) = self.section {
             let (next_key, next_section) = match section {
-                Section::IdleColors => {
-                    (step.put_blocks(IDLE_COLORS, colors.idle().iter_from(&self.key), |_| true), Some(Section::Lasts))
+                Section::Start => {
+                    put_field(step.into, HAS_TOTALS, &[]);
+                    (None, Some(Section::IdleColors))
                 }
-                Section::Lasts => (self.put_lasts(tags, step), Some(Section::Released)),
-                Section::Released => (self.put_released(tags, step), Some(Section::Trims)),
+                Section::IdleColors => {
+                    (step.put_blocks(IDLE_COLORS, colors.idle().iter_from(&self.key)), Some(Section::Lasts))
+                }
+                Section::Lasts => (self.put_lasts(tags, step), Some(Section::Totals)),
+                Section::Totals if self.has_blocks => {
+                    (step.put_blocks(TOTALS_BLOCK, tags.totals.iter_from(&self.key)), Some(Section::Trims))
+                }
+                Section::Totals => (self.put_released(tags, step), Some(Section::Trims)),
                 Section::Trims => (self.put_trims(tags, step), None),
             };
             if let Some(key) = next_key {
@@ -105,19 +112,47 @@ impl Pass {
         true
     }
 
-    fn put_lasts(&self, tags: &Committed, step: &mut Step<'_>) -> Option<Vec<u8>> {
-        let mut scan = tags.lasts_from(&self.key);
-        if self.has_blocks {
-            return step
-                .put_blocks(LASTS, scan, |key| split_key(key).is_some_and(|(color, _)| !tags.is_dropped(color)));
-        }
-        loop {
-            let (key, last) = scan.next_entry()?;
-            let (color, tag) = split_key(key)?;
-            if !step.put(color, (!tags.is_dropped(color)).then(|| Change::Last(tag, Some(number_of(last))))) {
-                return Some(key.to_vec());
+    fn put_lasts(&mut self, tags: &Committed, step: &mut Step<'_>) -> Option<Vec<u8>> {
+        let (mut scan, mut block, mut next) = (tags.lasts.scan_all(&self.key), Builder::default(), self.key.clone());
+        let is_complete = loop {
+            let (key, last) = match scan.next_entry() {
+                Ok(None) => break true,
+                Ok(Some(entry)) if step.into.len() < step.limit => entry,
+                Ok(_) => break false,
+                Err(miss) => {
+                    self.miss = miss;
+                    break false;
+                }
+            };
+            match (split_key(key).zip(last), &mut self.pages) {
+                (None, _) => step.limit = step.limit.saturating_sub(SKIPPED_BYTES),
+                (Some(((_, tag), last)), Some(pages)) if !stays_in_memory(tag) => {
+                    pages.push(key, last);
+                    step.limit = step.limit.saturating_sub(key.len() + SKIPPED_BYTES);
+                }
+                (Some(((color, tag), last)), pages) => {
+                    if self.has_blocks && pages.is_none() {
+                        with_value(last, |value| block.push(key, value));
+                    } else {
+                        codec::put(step.into, color, Change::Last(tag, Some(last)));
+                    }
+                    self.kept.extend(self.replaces_base.then(|| (color, tag.to_vec(), last)));
+                }
             }
+            if block.is_full() {
+                step.end_block(LASTS, &mut block);
+            }
+            key.clone_into(&mut next);
+            next.push(0);
+        };
+        step.end_block(LASTS, &mut block);
+        if let Some(pages) = &mut self.pages {
+            if is_complete {
+                pages.finish();
+            }
+            pages.index.drain(..).for_each(|block| put_field(step.into, PAGE_INDEX, &[block.as_bytes()]));
         }
+        (!is_complete).then_some(next)
     }
 
     fn put_released(&self, tags: &Committed, step: &mut Step<'_>) -> Option<Vec<u8>> {

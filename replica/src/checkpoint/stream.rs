@@ -12,8 +12,9 @@ use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 
 use super::pass::Pass;
 use super::{
-    FORGOTTEN_COLOR, IDLE_COLOR, IDLE_COLORS, IDLE_VERSION, JOURNALED_VERSION, Journal, LASTS, Listed, ONLY_CHANGES,
-    PACKED_JOURNALED_VERSION, StateBytes, VERSION, encode_head, from_parts, put_field,
+    FORGOTTEN_COLOR, HAS_TOTALS, IDLE_COLOR, IDLE_COLORS, IDLE_VERSION, JOURNALED_VERSION, Journal, LASTS, Listed,
+    ONLY_CHANGES, PACKED_JOURNALED_VERSION, PAGE_INDEX, StateBytes, TOTALS_BLOCK, VERSION, encode_head, from_parts,
+    put_field,
 };
 use crate::color::{ColorStates, Colors};
 use crate::message::RestoreError;
@@ -52,7 +53,13 @@ impl Encoder {
         Self { changes: changes.unwrap_or_default(), head, pass }
     }
 
-    /// The next chunk, with about `bytes` at most besides the head, and whether it is the last.
+    /// Whether it waits for a page that cannot be read.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.pass.as_ref().and_then(|(.., tags)| tags.lasts.base()).is_some_and(|base| base.pages().is_damaged())
+    }
+
+    /// The next chunk, which is empty while a page is read. It has about `bytes` at most besides the head. Also
+    /// returns whether it is the last.
     pub(crate) fn next_chunk(&mut self, bytes: usize) -> (Bytes, bool) {
         let mut chunk = Vec::new();
         while let Some(changes) = self.changes.front_mut() {
@@ -104,6 +111,7 @@ pub(crate) struct Decoder {
     head: Vec<u8>,
     packed: PackedHoles,
     tables: Tables,
+    replay: codec::Replay,
     /// The length of the fields that went into `tables`.
     tables_len: usize,
     has_new_fields: bool,
@@ -140,43 +148,45 @@ impl Decoder {
         self.rest = if self.rest.is_empty() { chunk.clone() } else { [&self.rest[..], chunk].concat().into() };
         let mut unread = &self.rest[..];
         while let Some((field, start, end)) = next_field(unread) {
-            if matches!(field, IDLE_COLORS | LASTS) {
-                let block = Block::from_bytes(content(&unread[start..end])?);
-                let block = block.ok_or_else(|| RestoreError("a block of its colors or tags is damaged".into()))?;
+            if matches!(field, IDLE_COLORS | LASTS | TOTALS_BLOCK | PAGE_INDEX) {
+                let damaged = || RestoreError("a block of its colors or tags is damaged".into());
+                let block = Block::from_bytes(content(&unread[start..end])?).ok_or_else(damaged)?;
                 let Tables { colors, tags } = &mut self.tables;
-                if field == LASTS { tags.restore_block(block) } else { colors.restore_block(block) }?;
+                let is_valid = match field {
+                    IDLE_COLORS => colors.restore_block(block).map(|()| true)?,
+                    TOTALS_BLOCK => tags.restore_totals_block(block),
+                    _ => tags.lasts.restore_block(block, field == PAGE_INDEX),
+                };
+                is_valid.ok_or_else(damaged)?;
             }
             unread = &unread[end..];
         }
-        let mut replay = codec::Replay::default();
         while let Some((field, start, end)) = next_field(&self.rest) {
             let bytes = self.rest.slice(..end);
             self.rest.advance(end);
-            self.add_field(field, &bytes, start, &mut replay)?;
+            self.add_field(field, &bytes, start)?;
         }
-        replay.flush(&mut self.tables.tags);
+        self.replay.flush(&mut self.tables.tags);
         Ok(())
     }
 
-    fn add_field(
-        &mut self,
-        field: u32,
-        bytes: &Bytes,
-        start: usize,
-        replay: &mut codec::Replay,
-    ) -> Result<(), RestoreError> {
+    fn add_field(&mut self, field: u32, bytes: &Bytes, start: usize) -> Result<(), RestoreError> {
         let error = |what: &str| RestoreError(what.into());
         match field {
-            _ if codec::is_change(field) => replay.add(field, bytes.slice(start..), &mut self.tables.tags)?,
-            IDLE_COLOR | FORGOTTEN_COLOR => match split_key(content(&bytes[start..])?) {
+            _ if codec::is_change(field) => self.replay.add(field, bytes.slice(start..), &mut self.tables.tags)?,
+            IDLE_COLOR | FORGOTTEN_COLOR | codec::TOTALS => match split_key(content(&bytes[start..])?) {
                 Some((color, state)) if field == IDLE_COLOR => self.tables.colors.restore_idle(color, state)?,
-                Some((color, _)) => self.tables.colors.forget(color),
+                Some((color, _)) if field == FORGOTTEN_COLOR => self.tables.colors.forget(color),
+                Some((color, totals)) if self.replay.has_totals => self.tables.tags.restore_totals(color, totals),
+                Some(_) => {}
                 None => return Err(error("a change names no color")),
             },
-            IDLE_COLORS | LASTS => {}
+            IDLE_COLORS | LASTS | TOTALS_BLOCK | PAGE_INDEX => {}
+            HAS_TOTALS => self.replay.has_totals = true,
             ONLY_CHANGES => {
                 self.tables = self.base.take().ok_or_else(|| error("it has only changes, which were not asked for"))?;
                 self.changes = Some(Vec::new());
+                self.replay.has_totals = true;
                 return Ok(());
             }
             PACKED_FIELD => return self.packed.add(bytes).ok_or_else(|| error("its packed holes are damaged")),

@@ -98,6 +98,18 @@ impl ColorStates {
         })
     }
 
+    /// The active colors, and the idle ones whose ids and encodings are wanted. Only those are decoded.
+    pub(crate) fn select(
+        &self,
+        is_wanted: impl Fn(Color, &[u8]) -> bool,
+    ) -> impl Iterator<Item = (Color, Arc<ColorState>)> {
+        let idle = self.idle.iter_from(&[]).map_while(move |key, bytes| {
+            let color = color_of(key)?;
+            Some(is_wanted(color, bytes).then(|| Some((color, Arc::new(decode_idle(bytes)?)))).flatten())
+        });
+        self.active().chain(idle.flatten())
+    }
+
     /// The active colors, ascending.
     pub(crate) fn active(&self) -> impl Iterator<Item = (Color, Arc<ColorState>)> {
         visit!(self.active.len());
@@ -213,9 +225,12 @@ impl Colors {
 
     /// Sets a color to an encoding from [`Self::idle_some`].
     pub(crate) fn restore_idle(&mut self, color: Color, bytes: &[u8]) -> Result<(), RestoreError> {
-        self.forget(color);
+        if self.states.active.contains_key(&color) {
+            self.forget(color);
+        }
         self.count_idle(color, bytes)?;
-        self.states.idle.insert(&key_of(color), bytes);
+        let previous = self.states.idle.put(&key_of(color), Some(bytes), decode_idle).flatten();
+        self.holes -= previous.map_or(0, |state| state.settled().usage().0);
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use flexlog_protocol::holes::{Compacted, run_of};
 use flexlog_protocol::{Color, Epoch, SeqNum};
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::{ColorState, Narrow, Settled, Span, Wide};
 use crate::message::RestoreError;
@@ -43,6 +44,16 @@ pub(crate) struct ColorBytes {
     /// [`Settled::attempt`]. Older releases ignore it.
     #[prost(uint64, optional, tag = "14")]
     attempt: Option<u64>,
+}
+
+/// Whether an encoded color has a trim point or holes.
+pub(crate) fn has_discards(mut bytes: &[u8]) -> bool {
+    while let Ok((field, wire_type)) = decode_key(&mut bytes) {
+        if matches!(field, 3 | 5) || skip_field(wire_type, field, &mut bytes, DecodeContext::default()).is_err() {
+            return true;
+        }
+    }
+    false
 }
 
 pub(crate) fn encode_color(color: Color, state: &ColorState) -> ColorBytes {

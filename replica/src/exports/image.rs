@@ -17,7 +17,7 @@ use flexlog_protocol::{Color, SeqNum, Token};
 use prost::encoding::encode_varint;
 
 use crate::state::State;
-use crate::tags::Committed;
+use crate::tags::{Committed, Miss, Scan, split_key};
 
 /// The approximate number of bytes in one answer.
 const IMAGE_CHUNK_BYTES: usize = 128 << 10;
@@ -25,45 +25,117 @@ const IMAGE_CHUNK_BYTES: usize = 128 << 10;
 const TAG_HEAD: usize = 4;
 const NUMBER: usize = 9;
 
-type Sorted = Peekable<Box<dyn Iterator<Item = (Vec<u8>, SeqNum)> + Send + Sync>>;
+/// The most tags that one step visits.
+const MAX_VISITED: usize = 16_384;
 
-/// The tags of one color that are not encoded yet: their last numbers, and their trim points.
+/// A tag, its last number and its trim point.
+type Merged = (Vec<u8>, [Option<SeqNum>; 2]);
+
+/// The last numbers and the trim points of one color, ascending.
+struct Merge {
+    lasts: Option<Scan>,
+    next_last: Option<(Vec<u8>, Option<SeqNum>)>,
+    points: Peekable<Box<dyn Iterator<Item = (Vec<u8>, SeqNum)> + Send + Sync>>,
+}
+
+impl Merge {
+    fn of(color: Color, tags: &Committed) -> Self {
+        let points = tags.trims(color).map(|trims| trims.ascending(SeqNum::MAX)).into_iter().flatten();
+        let points: Box<dyn Iterator<Item = _> + Send + Sync> = Box::new(points);
+        Self { lasts: Some(tags.lasts.scan_color(color)), next_last: None, points: points.peekable() }
+    }
+
+    fn next(&mut self) -> Result<Option<Merged>, Miss> {
+        if let Some(lasts) = self.lasts.as_mut().filter(|_| self.next_last.is_none()) {
+            self.next_last = lasts.next_entry()?.and_then(|(key, last)| Some((split_key(key)?.1.to_vec(), last)));
+            self.lasts.take_if(|_| self.next_last.is_none());
+        }
+        Ok(match self.next_last.take_if(|(tag, _)| self.points.peek().is_none_or(|(other, _)| *tag <= *other)) {
+            Some((tag, last)) => {
+                let point = self.points.next_if(|(other, _)| *other == tag).map(|(_, point)| point);
+                Some((tag, [last, point]))
+            }
+            None => self.points.next().map(|(tag, point)| (tag, [None, Some(point)])),
+        })
+    }
+}
+
+fn put_tag(into: &mut Vec<u8>, (tag, numbers): &Merged) {
+    let len = numbers.iter().flatten().count() * NUMBER;
+    if len > 0 {
+        into.extend_from_slice(&[0x3a, (2 + tag.len() + len) as u8, 0x0a, tag.len() as u8]);
+        into.extend_from_slice(tag);
+    }
+    for (number, key) in numbers.iter().zip([0x11, 0x19]) {
+        into.extend(number.iter().flat_map(|number| [key].into_iter().chain(number.to_raw().to_le_bytes())));
+    }
+}
+
+/// The tags of one color that are not encoded yet.
 struct ColorTags {
-    sorted: [Sorted; 2],
-    /// The length of the encoding of all.
+    /// The color's other fields, until their length and that of the tags is encoded.
+    fields: Option<Vec<u8>>,
+    /// The length of the encoding of all tags, or of those that `uncounted` has passed.
     len: usize,
+    /// Only a pass can tell which tags have both numbers.
+    uncounted: Option<Merge>,
+    tags: Merge,
 }
 
 impl ColorTags {
     fn of(color: Color, tags: &Committed) -> Option<Self> {
-        let (lasts, trims) = (tags.totals(color).lasts, tags.trims(color));
-        let trim_bytes = trims.map_or(0, |it| it.size.with(TAG_HEAD + NUMBER) - it.with_last.with(TAG_HEAD));
-        let len = Some(lasts.with(TAG_HEAD + NUMBER) + trim_bytes).filter(|len| *len > 0)?;
-        let points = trims.map(|trims| trims.ascending(SeqNum::MAX)).into_iter().flatten();
-        let sorted: [Box<dyn Iterator<Item = _> + Send + Sync>; 2] =
-            [Box::new(tags.lasts(color, &[], SeqNum::MAX)), Box::new(points)];
-        Some(Self { sorted: sorted.map(Iterator::peekable), len })
+        let (lasts, has_trims) = (tags.totals(color).lasts, tags.trims(color).is_some());
+        let len = if has_trims { 0 } else { Some(lasts.with(TAG_HEAD + NUMBER)).filter(|len| *len > 0)? };
+        Some(Self {
+            fields: None,
+            len,
+            uncounted: has_trims.then(|| Merge::of(color, tags)),
+            tags: Merge::of(color, tags),
+        })
     }
 
-    /// Fills a chunk. Returns whether no tag is left.
-    fn put(&mut self, chunk: &mut Vec<u8>) -> bool {
-        while let Some(tag) = self.sorted.iter_mut().filter_map(|tags| Some(&tags.peek()?.0)).min().cloned() {
-            if chunk.len() >= IMAGE_CHUNK_BYTES {
-                return false;
-            }
-            let start = chunk.len();
-            chunk.extend_from_slice(&[0x3a, 0, 0x0a, tag.len() as u8]);
-            chunk.extend_from_slice(&tag);
-            for (tags, key) in self.sorted.iter_mut().zip([0x11, 0x19]) {
-                if let Some((_, number)) = tags.next_if(|(other, _)| *other == tag) {
-                    chunk.push(key);
-                    chunk.extend_from_slice(&number.to_raw().to_le_bytes());
+    /// Continues a chunk, as long as `visits` are left. Returns whether all tags are encoded. It stops to set `head`,
+    /// which must precede them.
+    fn put(&mut self, chunk: &mut Vec<u8>, visits: &mut usize, head: &mut Bytes) -> Result<bool, Miss> {
+        while *visits > 0 && chunk.len() < IMAGE_CHUNK_BYTES {
+            *visits -= 1;
+            if let Some(uncounted) = &mut self.uncounted {
+                let start = chunk.len();
+                match uncounted.next()? {
+                    Some(tag) => put_tag(chunk, &tag),
+                    None => self.uncounted = None,
                 }
+                self.len += chunk.drain(start..).len();
+            } else if let Some(fields) = self.fields.take() {
+                *head = head_of(&fields, self.len);
+                break;
+            } else if let Some(tag) = self.tags.next()? {
+                put_tag(chunk, &tag);
+            } else {
+                return Ok(true);
             }
-            chunk[start + 1] = (chunk.len() - start - 2) as u8;
         }
-        true
+        Ok(false)
     }
+}
+
+/// What precedes the tags of a color.
+fn head_of(fields: &[u8], tags_len: usize) -> Bytes {
+    let mut head = vec![0x0a];
+    encode_varint((fields.len() + tags_len) as u64, &mut head);
+    head.extend_from_slice(fields);
+    head.into()
+}
+
+/// The result of a read of an image.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum ImageRead {
+    /// Empty beyond the end.
+    Bytes(Bytes),
+    /// Read again in a later step.
+    Later,
+    /// These bytes have been discarded.
+    Gone,
 }
 
 /// Encoded bytes, and the tags that follow them.
@@ -74,6 +146,9 @@ pub(super) struct ImageReader {
     parts: Peekable<Box<dyn Iterator<Item = Part> + Send + Sync>>,
     chunk: Bytes,
     chunk_offset: u64,
+    /// The start of the next chunk, and the page that its rest needs.
+    next: Vec<u8>,
+    miss: Miss,
 }
 
 impl fmt::Debug for ImageReader {
@@ -125,33 +200,33 @@ impl ImageReader {
         colors: impl Iterator<Item = (ColorImage, Option<ColorTags>)> + Send + Sync + 'static,
         commits: Vec<Token>,
     ) -> Self {
-        let colors = colors.map(|(color, tags)| {
-            let fields = color.to_vec();
-            let len = fields.len() + tags.as_ref().map_or(0, |tags| tags.len);
-            let mut head = vec![0x0a];
-            encode_varint(len as u64, &mut head);
-            head.extend(fields);
-            (head.into(), tags)
+        let colors = colors.map(|(color, tags)| match tags {
+            Some(tags) => (Bytes::new(), Some(ColorTags { fields: Some(color.to_vec()), ..tags })),
+            None => (head_of(&color.to_vec(), 0), None),
         });
         let without_tags = |bytes| std::iter::once((bytes, None));
         let suffix = Image { colors: Vec::new(), commits }.to_bytes();
         let parts: Box<dyn Iterator<Item = Part> + Send + Sync> =
             Box::new(without_tags(prefix).chain(colors).chain(without_tags(suffix)));
-        Self { parts: parts.peekable(), chunk: Bytes::new(), chunk_offset: 0 }
+        Self { parts: parts.peekable(), chunk: Bytes::new(), chunk_offset: 0, next: Vec::new(), miss: Miss::default() }
     }
 
-    /// Some bytes from `offset` on, or none beyond those read so far. `None` if they have been discarded.
-    pub(super) fn read(&mut self, offset: u64) -> Option<Bytes> {
+    /// Some bytes from `offset` on, or none beyond those read so far.
+    pub(super) fn read(&mut self, offset: u64) -> ImageRead {
         if offset == self.chunk_offset + self.chunk.len() as u64 && self.parts.peek().is_some() {
-            self.chunk = self.next_chunk().into();
-            self.chunk_offset = offset;
+            let chunk = self.next_chunk();
+            if chunk.len() < IMAGE_CHUNK_BYTES && self.parts.peek().is_some() {
+                self.next = chunk;
+                return ImageRead::Later;
+            }
+            (self.chunk, self.chunk_offset) = (chunk.into(), offset);
         }
-        let skipped = offset.checked_sub(self.chunk_offset)?.min(self.chunk.len() as u64);
-        Some(self.chunk.slice(skipped as usize..))
+        let skipped = offset.checked_sub(self.chunk_offset).map(|skipped| skipped.min(self.chunk.len() as u64));
+        skipped.map_or(ImageRead::Gone, |skipped| ImageRead::Bytes(self.chunk.slice(skipped as usize..)))
     }
 
     fn next_chunk(&mut self) -> Vec<u8> {
-        let mut chunk = Vec::new();
+        let (mut chunk, mut visits) = (std::mem::take(&mut self.next), MAX_VISITED);
         while chunk.len() < IMAGE_CHUNK_BYTES
             && let Some((head, tags)) = self.parts.peek_mut()
         {
@@ -161,9 +236,18 @@ impl ImageReader {
             if !head.is_empty() {
                 break;
             }
-            if tags.as_mut().is_none_or(|tags| tags.put(&mut chunk)) {
-                self.parts.next();
+            if let Some(tags) = tags {
+                match tags.put(&mut chunk, &mut visits, head) {
+                    Ok(true) => {}
+                    Ok(false) if !head.is_empty() => continue,
+                    Ok(false) => break,
+                    Err(miss) => {
+                        self.miss = miss;
+                        break;
+                    }
+                }
             }
+            self.parts.next();
         }
         chunk
     }
@@ -190,7 +274,9 @@ mod tests {
             (ColorImage { color: Color(nth), end: SeqNum::MAX, ..ColorImage::default() }, None)
         });
         let (mut reader, mut bytes) = (ImageReader::new(Bytes::new(), colors, Vec::new()), Vec::new());
-        while let Some(chunk) = reader.read(bytes.len() as u64).filter(|chunk| !chunk.is_empty()) {
+        while let ImageRead::Bytes(chunk) = reader.read(bytes.len() as u64)
+            && !chunk.is_empty()
+        {
             assert!(encoded.swap(0, Ordering::Relaxed) < 50_000);
             bytes.extend_from_slice(&chunk);
         }
@@ -215,16 +301,21 @@ mod tests {
                 image.colors.clone().into_iter().zip([(); 2].map(|()| ColorTags::of(Color(1), tags.committed())));
             let mut reader = ImageReader::new(Bytes::new(), colors, image.commits.clone());
             let mut bytes = Vec::new();
-            while let Some(chunk) = reader.read(bytes.len() as u64).filter(|chunk| !chunk.is_empty()) {
-                assert!(take_visits() < 15_000);
-                assert_eq!(reader.read(u64::MAX), Some(Bytes::new()));
-                assert_eq!(reader.read(bytes.len() as u64).as_ref(), Some(&chunk));
-                bytes.extend_from_slice(&chunk);
+            loop {
+                let read = reader.read(bytes.len() as u64);
+                assert!(take_visits() < 2 * MAX_VISITED);
+                let ImageRead::Bytes(chunk) = &read else { continue };
+                if chunk.is_empty() {
+                    break;
+                }
+                assert_eq!(reader.read(u64::MAX), ImageRead::Bytes(Bytes::new()));
+                assert_eq!(reader.read(bytes.len() as u64), read);
+                bytes.extend_from_slice(chunk);
             }
             for color in &mut image.colors {
                 color.tags = states.clone().collect();
             }
-            assert_eq!((Image::from_bytes(bytes.into()).unwrap(), reader.read(0)), (image, None));
+            assert_eq!((Image::from_bytes(bytes.into()).unwrap(), reader.read(0)), (image, ImageRead::Gone));
         }
     }
 }

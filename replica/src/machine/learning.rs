@@ -1,6 +1,7 @@
 //! The steps of a learner that change the replica: starting a copy, truncating the log, and installing the snapshot.
 
 use flexlog_planted::planted_bug;
+use flexlog_protocol::journal::JournalReady;
 use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::refill::RefillMessage;
 use flexlog_protocol::{Incarnation, Lsn, ReplicaId, mark};
@@ -19,19 +20,22 @@ impl Replica {
             return;
         }
         self.puller.reset();
+        self.rewrite_at = None;
         self.donor.pin.release();
         self.leave_view();
         self.appenders.drop_all(&mut self.state, &mut self.io);
         self.donor.pulled.clear();
         // The leader does not start watching colors for a learner.
         self.io.watched.clear();
+        self.state.tags.merge_all();
         let log = &self.state.log;
         let commit = self.commit();
         // A log of earlier leaders may be long enough and yet differ, if the other replicas were rolled back.
         let is_compared =
             |leader: Incarnation| leader.epoch <= log.commit_epoch() || self.follower.copied_under == Some(leader);
         let is_prefix = commit == Lsn(0) || self.io.seal.leader().is_some_and(is_compared);
-        if !self.is_learning() && is_prefix && commit >= min_commit && log.last().1 == commit {
+        let is_intact = !self.state.tags.is_damaged();
+        if !self.is_learning() && is_intact && is_prefix && commit >= min_commit && log.last().1 == commit {
             mark!("a learner lacks nothing");
             // Nothing is missing. If `Learn` arrives twice, the leader may admit the replica on its first answer, and a
             // needless copy would drop the entries sent meanwhile. Their records are pulled from this donor, since an
@@ -40,7 +44,7 @@ impl Replica {
             self.io.send_leader(ToLeader::Learned { upto: commit });
         } else {
             mark!("a copy begins");
-            let base = self.journal.has_colors().then(|| Tables::of(&self.state));
+            let base = (is_intact && self.journal.has_colors()).then(|| Tables::of(&self.state));
             self.role = Role::Learner(Learner::start(donor, min_commit, log, base, &mut self.io));
         }
     }
@@ -129,9 +133,9 @@ impl Replica {
         }
     }
 
-    pub(super) fn save_snapshot_tags(&mut self) {
+    pub(super) fn save_snapshot_tags(&mut self, store: JournalReady) {
         if let Role::Learner(learner) = &mut self.role
-            && let Some(snapshot) = learner.save(&mut self.io)
+            && let Some(snapshot) = learner.save(store, &mut self.io)
         {
             self.install(snapshot);
         }

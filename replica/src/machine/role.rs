@@ -98,7 +98,7 @@ impl Replica {
     /// have the only complete copy.
     pub(super) fn send_snapshots(&mut self) {
         if !self.is_learning() {
-            self.donor.snapshots.start(&self.state, &mut self.donor.pin, &self.journal, &mut self.io);
+            self.donor.snapshots.start(&mut self.state, &mut self.donor.pin, &self.journal, &mut self.io);
         }
     }
 }

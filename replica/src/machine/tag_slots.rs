@@ -1,9 +1,11 @@
 //! Read-only access to the shard's tag slots, for the server's quotas and its sweep of idempotency keys.
 
+use flexlog_protocol::api::SpentTags;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, SeqNum, Tag, Token};
 
 use super::Replica;
+use crate::tags::Miss;
 
 impl Replica {
     /// The number of occupied tag slots.
@@ -20,17 +22,20 @@ impl Replica {
 
     /// Whether `number` is the last of a tag that has a slot, or would be after a rollback of uncommitted entries.
     /// `None` if the number is not settled here, or the color is not open.
-    #[must_use]
-    pub fn is_last_of_tag(&self, color: Color, tag: &Tag, number: SeqNum) -> Option<bool> {
+    pub fn is_last_of_tag(&self, color: Color, tag: &Tag, number: SeqNum) -> Result<Option<bool>, Miss> {
         let is_known = number < self.stable(color) && self.phase(color) == Phase::Open;
-        let tags = &self.state.tags;
-        is_known.then(|| [tags.committed_last(color, tag), tags.last(color, tag)].contains(&Some(number)))
+        let lasts = [self.state.tags.committed_last(color, tag)?, self.state.tags.last(color, tag)?];
+        Ok(is_known.then(|| lasts.contains(&Some(number))))
     }
 
     /// Whether appending a record with `tag` to `color` would occupy another slot.
-    #[must_use]
-    pub fn is_new_tag(&self, color: Color, tag: &Tag) -> bool {
+    pub fn is_new_tag(&self, color: Color, tag: &Tag) -> Result<bool, Miss> {
         self.state.tags.is_new(color, tag)
+    }
+
+    /// Some tags of a color whose records are all trimmed, and its trim point.
+    pub fn spent_tags(&self, color: Color) -> Result<SpentTags, Miss> {
+        self.state.spent_tags(color, |_| true)
     }
 
     /// Whether the append is already staged or numbered.
@@ -71,7 +76,13 @@ impl Replica {
     }
 
     /// The tags of `color` that have a slot and no number above `upto`, ascending from `from`, with their last numbers.
-    pub fn idle_tags(&self, color: Color, from: &[u8], upto: SeqNum) -> impl Iterator<Item = (Vec<u8>, SeqNum)> {
+    /// Stop at a miss: a later listing gets further.
+    pub fn idle_tags(
+        &self,
+        color: Color,
+        from: &[u8],
+        upto: SeqNum,
+    ) -> impl Iterator<Item = Result<(Vec<u8>, SeqNum), Miss>> + use<'_> {
         self.state.tags.slots(color, from, upto)
     }
 

@@ -13,6 +13,7 @@ use flexlog_protocol::{Color, Note, Record, SeqNum, ShardId, Tag, limits};
 use super::backpressure::QueuedRead;
 use super::query::{Query, QueryKind, Requested, Verdict};
 use super::{ClientFetch, ReadHandler};
+use crate::STEP_PAUSE_MICROS;
 use crate::color::predecessor;
 use crate::io::Caller;
 use crate::message::Records;
@@ -57,10 +58,6 @@ impl ReadHandler<'_> {
                 let what = "tags and decisions in a color that is on several shards: create it with width 1";
                 self.io.fail(caller, Failure::Unsupported(what.into()));
             }
-            Note::TrimTag { color, tag, upto, .. } if self.state.lacks_slot_to_trim(color, &tag, upto) => {
-                self.io
-                    .fail(caller, Failure::TooMany("tags to trim one that has no slot: trim the color first".into()));
-            }
             // The trim must end below the tail, and an acknowledged append may not be settled here yet.
             Note::TrimTag { color, tag, upto, forget } => {
                 self.query(caller, color, QueryKind::TrimTag { upto, forget }, Some(tag), 0);
@@ -84,7 +81,8 @@ impl ReadHandler<'_> {
 
     /// Whether the query asks for a tag's next record, and no trim can have removed that record.
     fn is_unaffected_by_trim(&self, query: &Query) -> bool {
-        matches!(query.kind, QueryKind::Next(from) if self.state.tag_ends_below(query.color, query.tag.as_ref(), from))
+        let QueryKind::Next(from) = query.kind else { return false };
+        self.state.tag_ends_below(query.color, query.tag.as_ref(), from).is_ok_and(|ends_below| ends_below)
     }
 
     /// Answers a query, or keeps it until more is known.
@@ -140,7 +138,14 @@ impl ReadHandler<'_> {
         self.report_progress();
         while let Some(query) = self.readers.queries.expired(self.io.now).and_then(|id| self.readers.queries.remove(id))
         {
-            self.io.answer(query.caller.0, query.timeout_answer(self.state.colors.stable(query.color)));
+            // The client's deadline is for waiting for records, and not for a disk.
+            let lacks_page = query.verdict(self.state) == Verdict::NeedPage;
+            if lacks_page && self.io.now < query.client_deadline.after(DEFAULT_TIMEOUT_MICROS) && query.tail.is_some() {
+                self.readers.queries.insert(Query { deadline: self.io.now.after(STEP_PAUSE_MICROS), ..query });
+            } else {
+                let query = Query { tail: query.tail.filter(|_| !lacks_page), ..query };
+                self.io.answer(query.caller.0, query.timeout_answer(self.state.colors.stable(query.color)));
+            }
         }
     }
 
@@ -159,7 +164,9 @@ impl ReadHandler<'_> {
                 self.readers.queries.remove(id);
                 return;
             }
-            Verdict::Wait | Verdict::Answer(_) | Verdict::Fetch(_) | Verdict::Search { .. } => return,
+            Verdict::NeedPage | Verdict::Wait | Verdict::Answer(_) | Verdict::Fetch(_) | Verdict::Search { .. } => {
+                return;
+            }
         };
         if query.requested != Some(request) && self.io.send_leader(message) {
             query.requested = Some(request);
@@ -282,6 +289,8 @@ impl ReadHandler<'_> {
                 | QueryKind::Tail
                 | QueryKind::RemovedExtents
                 | QueryKind::ProducerState
+                | QueryKind::TagSlot
+                | QueryKind::SpentTags
                 | QueryKind::Stable { .. }
                 | QueryKind::Stats(_)
                 | QueryKind::Trim(_)

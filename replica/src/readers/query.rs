@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use flexlog_protocol::api::{Answer, Failure};
-use flexlog_protocol::transaction::{MAX_HOLES, Stable};
+use flexlog_protocol::transaction::{MAX_HOLES, Stable, producer_of_hold};
 use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
@@ -28,6 +28,9 @@ pub(crate) enum QueryKind {
     RemovedExtents,
     /// The state of the producer whose tag the query has.
     ProducerState,
+    /// Whether the query's tag has a last number.
+    TagSlot,
+    SpentTags,
     /// The holds and holes from this number on. It may wait until no hold is at or below it.
     Stable {
         from: SeqNum,
@@ -94,6 +97,8 @@ pub(crate) enum Verdict {
     TrimTag(Note),
     /// The query needs the tail.
     NeedTail,
+    /// The answer depends on a page of tags. Its arrival wakes the color's readers.
+    NeedPage,
     /// The answer will be known when stable moves.
     Wait,
 }
@@ -135,7 +140,16 @@ impl Query {
             Some((_, after)) if commit < after => return Verdict::Wait,
             tail => tail.map(|(tail, _)| tail),
         };
+        let last = || self.tag.as_ref().map_or(Ok(None), |tag| state.tags.last(self.color, tag));
         match self.kind {
+            QueryKind::TagSlot => {
+                last().map_or(Verdict::NeedPage, |last| Verdict::Answer(Answer::Noted { id, commit: last.is_some() }))
+            }
+            // A transaction stays open when its first record is trimmed.
+            QueryKind::SpentTags => match state.spent_tags(self.color, |tag| producer_of_hold(tag).is_none()) {
+                Ok(spent) => Verdict::Answer(Answer::SpentTags { id, spent }),
+                Err(_) => Verdict::NeedPage,
+            },
             QueryKind::Read(n) => match color.status_of(n) {
                 NumberStatus::Trimmed(point) => Verdict::Answer(Answer::Trimmed { id, point }),
                 NumberStatus::Record if first_pending.is_some_and(|first_pending| first_pending <= n) => Verdict::Wait,
@@ -150,7 +164,8 @@ impl Query {
             },
             QueryKind::Next(from) => {
                 if let Some(point) = trim_point().filter(|point| *point >= from) {
-                    return Verdict::Answer(Answer::Trimmed { id, point });
+                    // A tag that ends before `from` has lost nothing.
+                    return last().map_or(Verdict::NeedPage, |_| Verdict::Answer(Answer::Trimmed { id, point }));
                 }
                 let local_verdict = match color {
                     ColorState::Narrow(state) if self.tag.is_none() => state
@@ -208,6 +223,7 @@ impl Query {
             QueryKind::Stable { from, waits } => match tail {
                 None => Verdict::NeedTail,
                 Some(tail) if color.stable() < tail => Verdict::Wait,
+                Some(_) if last().is_err() => Verdict::NeedPage,
                 Some(_) => {
                     let stable = self.stable(state, color, from);
                     let is_held = waits && stable.bound() <= from && stable.trim_point < Some(from);
@@ -244,6 +260,14 @@ impl Query {
             }
             QueryKind::TrimTag { upto, forget } => {
                 let Some(tag) = self.tag.clone() else { return Verdict::Wait };
+                match state.lacks_slot_to_trim(self.color, &tag, upto) {
+                    Ok(false) => {}
+                    Ok(true) => {
+                        let why = Failure::TooMany("tags to trim one that has no slot: trim the color first".into());
+                        return Verdict::Answer(Answer::failed(id, why));
+                    }
+                    Err(_) => return Verdict::NeedPage,
+                }
                 let trim = Verdict::TrimTag(Note::TrimTag { color: self.color, tag, upto, forget });
                 self.trim(upto, trim, color.stable(), tail)
             }
@@ -252,7 +276,7 @@ impl Query {
 
     fn stable(&self, state: &State, color: &ColorState, from: SeqNum) -> Stable {
         let hold = match &self.tag {
-            Some(tag) => state.tags.committed_last(self.color, tag).map(|last| (tag.clone(), last)),
+            Some(tag) => state.tags.committed_last(self.color, tag).unwrap_or_default().map(|last| (tag.clone(), last)),
             None => state.tags.holds(self.color).min_by_key(|(_, number)| *number),
         };
         let mut stable = Stable { end: color.stable(), hold, trim_point: color.trim_point(), holes: Vec::new() };

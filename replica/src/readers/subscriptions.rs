@@ -280,8 +280,9 @@ impl ReadHandler<'_> {
         }
         let trim_point = state.trim_point_of(subscription.color, subscription.tag.as_ref());
         if let Some(point) = trim_point.filter(|point| *point >= subscription.next) {
-            let has_missed_nothing =
-                state.tag_ends_below(subscription.color, subscription.tag.as_ref(), subscription.next);
+            let ends_below = state.tag_ends_below(subscription.color, subscription.tag.as_ref(), subscription.next);
+            // The page's arrival wakes it.
+            let Ok(has_missed_nothing) = ends_below else { return };
             // As a bound, the number after the trim point may be one that names no record.
             subscription.next = point.above();
             if !has_missed_nothing {

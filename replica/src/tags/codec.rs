@@ -4,16 +4,16 @@
 //! key of the field, length | 0x08, color (varint) | 0x12, length, tag | 0x19, number (8 bytes)
 //! ```
 //!
-//! A whole state needs only the first three fields below. The others occur only among changes.
+//! A whole state needs only the first three fields below. The others occur only among changes. [`TOTALS`] has a form of
+//! its own: a color's id in big-endian order, and its totals.
 
-use std::hash::BuildHasher;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use flexlog_protocol::limits::MAX_TAG_BYTES;
-use flexlog_protocol::{Color, SeqNum, Tag};
+use flexlog_protocol::{Color, SeqNum};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-use rustc_hash::{FxBuildHasher, FxHashMap};
 
 use super::committed::{Change, Committed};
 use crate::message::RestoreError;
@@ -24,6 +24,7 @@ const RELEASED: u32 = 20;
 const FORGOTTEN: u32 = 21;
 const COLOR_TRIMMED: u32 = 22;
 const COLOR_DROPPED: u32 = 23;
+pub(crate) const TOTALS: u32 = 29;
 
 #[derive(Clone, PartialEq, Message)]
 struct ChangeBytes {
@@ -59,6 +60,12 @@ pub(crate) fn put(into: &mut Vec<u8>, color: Color, change: Change<'_>) {
     into.extend_from_slice(&number.to_raw().to_le_bytes());
 }
 
+pub(crate) fn put_field(into: &mut Vec<u8>, field: u32, parts: &[&[u8]]) {
+    encode_key(field, WireType::LengthDelimited, into);
+    encode_varint(parts.iter().map(|part| part.len() as u64).sum(), into);
+    parts.iter().for_each(|part| into.extend_from_slice(part));
+}
+
 pub(crate) fn is_change(field: u32) -> bool {
     matches!(field, LAST | TRIM_POINT | RELEASED..=COLOR_DROPPED)
 }
@@ -70,6 +77,8 @@ const MAX_SORTED: usize = 1 << 20;
 /// level.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
+    /// Whether the totals come with the changes. Otherwise they are counted.
+    pub(crate) has_totals: bool,
     lasts: Vec<(Color, Bytes, Option<SeqNum>)>,
 }
 
@@ -85,13 +94,13 @@ impl Replay {
         let color = Color(color);
         match field {
             LAST | FORGOTTEN => self.lasts.push((color, tag, (field == LAST).then_some(number))),
-            TRIM_POINT => to.apply(color, Change::TrimPoint(&tag, number)),
-            RELEASED => to.apply(color, Change::Released(number)),
-            COLOR_TRIMMED => to.apply(color, Change::ColorTrimmed(number)),
+            TRIM_POINT => to.apply(color, Change::TrimPoint(&tag, number), false),
+            RELEASED => to.apply(color, Change::Released(number), false),
+            COLOR_TRIMMED => to.apply(color, Change::ColorTrimmed(number), false),
             // The only other change that affects last numbers.
             _ => {
                 self.flush(to);
-                to.apply(color, Change::ColorDropped);
+                to.apply(color, Change::ColorDropped, false);
             }
         }
         if self.lasts.len() >= MAX_SORTED {
@@ -103,41 +112,41 @@ impl Replay {
     pub(crate) fn flush(&mut self, to: &mut Committed) {
         // The sort is stable, so a tag's changes keep their order.
         self.lasts.sort_by(|(color, tag, _), (other, other_tag, _)| (color, tag).cmp(&(other, other_tag)));
-        self.lasts.drain(..).for_each(|(color, tag, last)| to.apply(color, Change::Last(&tag, last)));
+        self.lasts.drain(..).for_each(|(color, tag, last)| to.apply(color, Change::Last(&tag, last), !self.has_totals));
     }
 }
 
-/// Encoded changes that are not in the journal yet. A last number that changes again is overwritten.
+/// Encoded changes that are not in the journal yet.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) bytes: Vec<u8>,
-    /// The offset in `bytes` of the latest change of each last number, by a hash of its color and tag.
-    offsets: FxHashMap<u64, usize>,
-    /// A dropped color follows the changes below this offset, so they must stay as they are.
-    fixed: usize,
+    /// The colors whose totals may have changed.
+    recounted: BTreeSet<Color>,
 }
 
 impl Changes {
-    pub(super) fn push(&mut self, color: Color, change: Change<'_>) {
-        put(&mut self.bytes, color, change);
-        if change == Change::ColorDropped {
-            self.fixed = self.bytes.len();
+    /// The totals that follow `bytes` in a journal with blocks. A replay cannot count tags that are in pages.
+    pub(crate) fn totals(&self, of: &Committed) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for color in &self.recounted {
+            put_field(&mut bytes, TOTALS, &[&color.0.to_be_bytes(), &of.totals(*color).encode()]);
         }
+        bytes
     }
 
-    pub(super) fn push_last(&mut self, color: Color, tag: &Tag, last: Option<SeqNum>) {
-        let start = self.bytes.len();
-        put(&mut self.bytes, color, Change::Last(tag.as_bytes(), last));
-        let (earlier, change) = self.bytes.split_at_mut(start);
-        let offset = self.offsets.entry(FxBuildHasher.hash_one((color, tag))).or_insert(start);
-        // All but the number is equal if it is the same kind of change to the same tag.
-        let head = &change[..change.len() - size_of::<u64>()];
-        match earlier.get_mut(*offset..*offset + change.len()) {
-            Some(previous) if *offset >= self.fixed && previous.starts_with(head) => {
-                previous.copy_from_slice(change);
-                self.bytes.truncate(start);
-            }
-            _ => *offset = start,
+    /// The length of `bytes`, with an estimate for the totals. Each takes as long to encode as several changes.
+    pub(crate) fn weight(&self) -> usize {
+        self.bytes.len() + 64 * self.recounted.len().saturating_sub(1)
+    }
+
+    pub(super) fn recount(&mut self, color: Color) {
+        self.recounted.insert(color);
+    }
+
+    pub(super) fn push(&mut self, color: Color, change: Change<'_>) {
+        put(&mut self.bytes, color, change);
+        if !matches!(change, Change::TrimPoint(..)) {
+            self.recount(color);
         }
     }
 }

@@ -1,27 +1,19 @@
 //! The committed state of tags: last numbers and trim points.
 //!
-//! The last numbers of all colors share one table, so a color with one tag costs little more than that tag. A change
-//! that affects many tags takes effect at once, and [`Committed::clean_up`] frees their memory in steps.
+//! A change that affects many tags takes effect at once, and [`Committed::clean_up`] frees their memory in steps.
 
 use std::sync::Arc;
 
-use flexlog_protocol::limits::MAX_TAG_BYTES;
 use flexlog_protocol::quota::KEY_PREFIX;
-use flexlog_protocol::table::{Block, Rank, Scan, Table};
+use flexlog_protocol::table::{Block, Rank, Table};
 use flexlog_protocol::transaction::HOLD_PREFIX;
-use flexlog_protocol::{Color, SeqNum, limit, visit};
+use flexlog_protocol::{Color, SeqNum, visit};
 use imbl::{OrdMap, OrdSet};
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::codec;
-use super::numbers::{ByNumber, Numbers, number_of};
+use super::lasts::{Lasts, split_key};
 use super::trims::{Size, Trims};
-use crate::message::RestoreError;
-
-/// The most last numbers of dropped colors that one step frees.
-const FREED_PER_STEP: usize = 2048;
-/// The length of a color's id in a key.
-const ID: usize = size_of::<u64>();
 
 /// A change to the tags of one color.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,20 +24,6 @@ pub(crate) enum Change<'a> {
     Released(SeqNum),
     ColorTrimmed(SeqNum),
     ColorDropped,
-}
-
-/// Calls `with` with the key of a tag in [`Committed::lasts`].
-#[inline]
-fn with_key<T>(color: Color, tag: &[u8], with: impl FnOnce(&[u8]) -> T) -> T {
-    let mut key = [0; ID + MAX_TAG_BYTES];
-    key[..ID].copy_from_slice(&color.0.to_be_bytes());
-    key[ID..][..tag.len()].copy_from_slice(tag);
-    with(&key[..ID + tag.len()])
-}
-
-/// The color that a key begins with, and the rest.
-pub(crate) fn split_key(key: &[u8]) -> Option<(Color, &[u8])> {
-    key.split_first_chunk().map(|(id, rest)| (Color(u64::from_be_bytes(*id)), rest))
 }
 
 /// What is known of all last numbers of one color.
@@ -61,7 +39,7 @@ pub(crate) struct Totals {
 
 impl Totals {
     /// Its fields as varints, in their order.
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(16);
         let counts = [self.keys, self.holds, self.lasts.tags, self.lasts.bytes].map(|count| count as u64);
         counts.into_iter().chain(self.released.map(SeqNum::to_raw)).for_each(|it| encode_varint(it, &mut bytes));
@@ -70,7 +48,7 @@ impl Totals {
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Self {
         let mut next = || (!bytes.is_empty()).then(|| decode_varint(&mut bytes).unwrap_or_default());
-        let [keys, holds, tags, bytes] = [(); 4].map(|()| next().unwrap_or_default() as usize);
+        let [keys, holds, tags, bytes] = [(); 4].map(|()| next().unwrap_or_default() as u32 as usize);
         Self { keys, holds, lasts: Size { tags, bytes }, released: next().map(SeqNum::from_raw) }
     }
 
@@ -82,7 +60,7 @@ impl Totals {
         self.lasts.count(tag, is_added);
         for (count, prefix) in [(&mut self.keys, KEY_PREFIX), (&mut self.holds, HOLD_PREFIX)] {
             if tag.starts_with(prefix.as_bytes()) {
-                *count = if is_added { *count + 1 } else { *count - 1 };
+                *count = count.saturating_add_signed(if is_added { 1 } else { -1 });
             }
         }
     }
@@ -101,12 +79,9 @@ impl Rank for KeysFirst {
 /// The committed tags of all colors. A clone takes constant time, and shares their memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Committed {
-    /// Under the color's id in big-endian order, followed by the tag.
-    lasts: Numbers,
-    /// The colors whose entries in `lasts` no longer count.
-    dropped: OrdSet<Color>,
+    pub(crate) lasts: Lasts,
     /// The [`Totals`] of the colors that have any, under their ids.
-    totals: Table<KeysFirst>,
+    pub(crate) totals: Table<KeysFirst>,
     /// The colors with holds.
     held: OrdSet<Color>,
     trims: OrdMap<Color, Arc<Trims>>,
@@ -115,36 +90,11 @@ pub(crate) struct Committed {
     pub(super) last_count: usize,
     pub(super) trim_count: usize,
     /// The length of the last numbers as changes, and that of the rest.
-    last_bytes: usize,
+    pub(crate) last_bytes: usize,
     other_bytes: usize,
 }
 
 impl Committed {
-    pub(crate) fn last(&self, color: Color, tag: &[u8]) -> Option<SeqNum> {
-        with_key(color, tag, |key| self.lasts.get(key)).filter(|_| !self.is_dropped(color))
-    }
-
-    /// The tags of a color from `from` on whose last numbers are at most `upto`, ascending.
-    pub(crate) fn lasts(
-        &self,
-        color: Color,
-        from: &[u8],
-        upto: SeqNum,
-    ) -> impl Iterator<Item = (Vec<u8>, SeqNum)> + use<> {
-        let (id, is_dropped) = (color.0.to_be_bytes(), self.is_dropped(color));
-        let scan = self.lasts.scan(&[&id, from].concat(), upto).within(&id);
-        scan.map_while(move |key, last| (!is_dropped).then(|| (key[ID..].to_vec(), number_of(last))))
-    }
-
-    /// The entries of the table of last numbers from a key on, with those of [dropped](Self::is_dropped) colors.
-    pub(crate) fn lasts_from(&self, key: &[u8]) -> Scan<ByNumber> {
-        self.lasts.0.iter_from(key)
-    }
-
-    pub(crate) fn is_dropped(&self, color: Color) -> bool {
-        !self.dropped.is_empty() && self.dropped.contains(&color)
-    }
-
     pub(crate) fn totals(&self, color: Color) -> Totals {
         self.totals.get(&color.0.to_be_bytes()).map(Totals::decode).unwrap_or_default()
     }
@@ -180,72 +130,56 @@ impl Committed {
         self.trims_from(Color(0)).filter_map(move |(color, trims)| (!is_shared(color, trims)).then_some(color))
     }
 
-    /// An upper bound on the length of their encoding, with the last numbers in blocks or as changes.
+    /// An upper bound on the length of their encoding, with the last numbers in blocks or as changes. Blocks leave out
+    /// the last numbers if there is a base, but have its index.
     pub(crate) fn encoded_bytes(&self, is_in_blocks: bool) -> usize {
-        self.other_bytes + if is_in_blocks { self.lasts.0.bytes() } else { self.last_bytes }
+        let lasts = self.lasts.base().map_or(self.lasts.delta_bytes(), |base| base.pages().index_bytes());
+        self.other_bytes + if is_in_blocks { lasts + self.totals.bytes() } else { self.last_bytes }
     }
 
-    pub(crate) fn apply(&mut self, color: Color, change: Change<'_>) {
+    /// A change of a last number is counted only if `counts`, which needs all of them in memory.
+    pub(crate) fn apply(&mut self, color: Color, change: Change<'_>, counts: bool) {
         match change {
-            Change::Last(tag, last) => self.put_lasts(color, [(tag, last)]),
-            Change::TrimPoint(tag, point) => {
-                self.update_trims(color, |trims, has_last| trims.put(tag, Some(point), has_last));
+            Change::Last(tag, last) => {
+                if self.lasts.put(color, tag, last) != last.is_some() && counts {
+                    self.count(color, [(tag, last.is_some())]);
+                }
             }
+            Change::TrimPoint(tag, point) => self.update_trims(color, |trims| trims.put(tag, Some(point))),
             Change::Released(upto) => self.update_totals(color, |it| it.released = it.released.max(Some(upto))),
             Change::ColorTrimmed(upto) => {
                 self.update_totals(color, |totals| _ = totals.released.take_if(|released| *released <= upto));
-                self.update_trims(color, |trims, _| match trims.highest > upto {
+                self.update_trims(color, |trims| match trims.highest > upto {
                     true => trims.redundant_upto = trims.redundant_upto.max(Some(upto)),
                     false => *trims = Trims::default(),
                 });
                 self.prune(color);
             }
             Change::ColorDropped => {
-                self.update_trims(color, |trims, _| *trims = Trims::default());
+                self.update_trims(color, |trims| *trims = Trims::default());
                 self.update_totals(color, |totals| *totals = Totals::default());
-                self.dropped.insert(color);
+                self.lasts.drop_color(color);
             }
         }
     }
 
-    /// Sets or removes last numbers, in this order.
-    pub(super) fn put_lasts<'a>(&mut self, color: Color, lasts: impl IntoIterator<Item = (&'a [u8], Option<SeqNum>)>) {
-        while self.is_dropped(color) {
-            self.free(color, FREED_PER_STEP);
-        }
-        let mut totals = None;
-        for (tag, last) in lasts {
-            if with_key(color, tag, |key| self.lasts.put(key, last)).is_some() == last.is_some() {
-                continue;
-            }
-            totals.get_or_insert_with(|| self.totals(color)).count(tag, last.is_some());
-            if self.trims(color).is_some_and(|trims| trims.points.get(tag).is_some()) {
-                self.update_trims(color, |trims, _| trims.with_last.count(tag, last.is_some()));
-            }
-        }
-        if let Some(changed) = totals {
-            self.update_totals(color, |totals| *totals = changed);
-        }
+    /// Counts tags that have gained a last number, or lost it.
+    pub(super) fn count<'a>(&mut self, color: Color, tags: impl IntoIterator<Item = (&'a [u8], bool)>) {
+        self.update_totals(color, |totals| tags.into_iter().for_each(|(tag, is_added)| totals.count(tag, is_added)));
     }
 
-    /// Adds a block of last numbers that are above all others. It must precede all changes to its colors.
-    pub(crate) fn restore_block(&mut self, block: Block) -> Result<(), RestoreError> {
-        let mut added: Vec<(Color, Totals)> = Vec::new();
-        let mut is_valid = self.trims.is_empty() && self.dropped.is_empty();
-        block.for_each(|key, _| {
-            let Some((color, tag)) = split_key(key).filter(|(_, tag)| tag.len() <= MAX_TAG_BYTES) else {
-                return is_valid = false;
-            };
-            if added.last().is_none_or(|(last, _)| *last != color) {
-                added.push((color, self.totals(color)));
-            }
-            added.iter_mut().rev().take(1).for_each(|(_, totals)| totals.count(tag, true));
+    pub(crate) fn restore_totals(&mut self, color: Color, encoded: &[u8]) {
+        self.update_totals(color, |totals| *totals = Totals::decode(encoded));
+    }
+
+    /// Adds a block of totals that are above all others. Returns whether it is valid.
+    pub(crate) fn restore_totals_block(&mut self, block: Block) -> bool {
+        let mut is_valid = true;
+        block.for_each(|key, encoded| match split_key(key) {
+            Some((color, [])) => self.sum_up(color, Totals::default(), Totals::decode(encoded)),
+            _ => is_valid = false,
         });
-        if !is_valid || !self.lasts.0.push(block) {
-            return Err(RestoreError("its tags are damaged".into()));
-        }
-        added.into_iter().for_each(|(color, added)| self.update_totals(color, |totals| *totals = added));
-        Ok(())
+        is_valid && self.totals.push(block)
     }
 
     /// Changes a color's totals, and keeps those of all colors current.
@@ -256,6 +190,12 @@ impl Committed {
         if after == before {
             return;
         }
+        self.sum_up(color, before, after);
+        let value = (after != Totals::default()).then(|| after.encode());
+        self.totals.put(&color.0.to_be_bytes(), value.as_deref(), |_| ());
+    }
+
+    fn sum_up(&mut self, color: Color, before: Totals, after: Totals) {
         let overhead = codec::overhead(color);
         let released_bytes = |totals: Totals| totals.released.map_or(0, |_| overhead + 1);
         self.last_count = self.last_count + after.lasts.tags - before.lasts.tags;
@@ -266,16 +206,13 @@ impl Committed {
             (1.., 0) => _ = self.held.remove(&color),
             _ => {}
         }
-        let value = (after != Totals::default()).then(|| after.encode());
-        self.totals.put(&color.0.to_be_bytes(), value.as_deref(), |_| ());
     }
 
-    /// Like [`Self::update_totals`]. `change` can ask whether a tag has a last number.
-    fn update_trims<T>(&mut self, color: Color, change: impl FnOnce(&mut Trims, &dyn Fn(&[u8]) -> bool) -> T) -> T {
-        let is_dropped = self.is_dropped(color);
+    /// Like [`Self::update_totals`].
+    fn update_trims<T>(&mut self, color: Color, change: impl FnOnce(&mut Trims) -> T) -> T {
         let trims = Arc::make_mut(self.trims.entry(color).or_default());
         let before = trims.size;
-        let result = change(trims, &|tag| !is_dropped && with_key(color, tag, |key| self.lasts.get(key)).is_some());
+        let result = change(trims);
         let (after, overhead) = (trims.size, codec::overhead(color));
         self.trim_count = self.trim_count + after.tags - before.tags;
         self.other_bytes = self.other_bytes + after.with(overhead) - before.with(overhead);
@@ -286,24 +223,13 @@ impl Committed {
     }
 
     fn prune(&mut self, color: Color) {
-        if !self.update_trims(color, |trims, has_last| trims.prune(has_last)) {
+        if !self.update_trims(color, Trims::prune) {
             self.unpruned.insert(color);
         }
     }
 
-    /// Removes up to `most` last numbers of a dropped color. Returns how many.
-    fn free(&mut self, color: Color, most: usize) -> usize {
-        let id = color.0.to_be_bytes();
-        let keys = Vec::from_iter(self.lasts_from(&id).within(&id).map_while(|key, _| Some(key.to_vec())).take(most));
-        keys.iter().for_each(|key| _ = self.lasts.put(key, None));
-        if keys.len() < most {
-            self.dropped.remove(&color);
-        }
-        keys.len()
-    }
-
     pub(crate) fn needs_cleanup(&self) -> bool {
-        !self.unpruned.is_empty() || !self.dropped.is_empty()
+        !self.unpruned.is_empty() || self.lasts.needs_cleanup()
     }
 
     /// Frees a bounded amount of memory.
@@ -311,10 +237,7 @@ impl Committed {
         if let Some(color) = self.unpruned.remove_min() {
             self.prune(color);
         }
-        let mut left = limit!(FREED_PER_STEP);
-        while let Some(&color) = self.dropped.get_min().filter(|_| left > 0) {
-            left -= self.free(color, left).max(1);
-        }
+        self.lasts.clean_up();
     }
 }
 
@@ -323,6 +246,7 @@ mod tests {
     use flexlog_protocol::probes::take_visits;
 
     use super::*;
+    use crate::tags::lasts::FREED_PER_STEP;
 
     #[test]
     fn trims_and_drops_take_effect_at_once_and_free_memory_in_steps() {
@@ -330,27 +254,27 @@ mod tests {
         for count in [2500_u64, 25_000] {
             let mut all = Committed::default();
             for at in 1..=count {
-                all.apply(color, Change::Last(&at.to_be_bytes(), Some(n(at))));
-                all.apply(color, Change::TrimPoint(&at.to_be_bytes(), n(at)));
+                all.apply(color, Change::Last(&at.to_be_bytes(), Some(n(at))), true);
+                all.apply(color, Change::TrimPoint(&at.to_be_bytes(), n(at)), true);
             }
             let finish = |all: &mut Committed| loop {
                 assert!(take_visits() <= 3 * FREED_PER_STEP);
                 if !all.needs_cleanup() {
-                    return (all.lasts.0.len() + 2 * all.trim_count) as u64;
+                    return (all.last_count + 2 * all.trim_count) as u64;
                 }
                 all.clean_up();
             };
             take_visits();
-            all.apply(color, Change::ColorTrimmed(n(count / 2)));
+            all.apply(color, Change::ColorTrimmed(n(count / 2)), true);
             assert_eq!(all.trims(color).unwrap().get(&(count / 2).to_be_bytes()), None);
             assert_eq!(finish(&mut all), 2 * count);
             let trims = all.trims(color).unwrap();
             assert!(trims.descending().map(|(_, point)| point).eq((count / 2 + 1..=count).rev().map(n)));
-            assert_eq!((trims.with_last, trims.size.with(1) as u64), (trims.size, 9 * count / 2));
+            assert_eq!(trims.size.with(1) as u64, 9 * count / 2);
             take_visits();
-            all.apply(color, Change::ColorDropped);
-            assert_eq!((all.last(color, &count.to_be_bytes()), all.encoded_bytes(false)), (None, 0));
-            assert_eq!(finish(&mut all), 0);
+            all.apply(color, Change::ColorDropped, true);
+            assert_eq!((all.lasts.get(color, &count.to_be_bytes()).unwrap(), all.encoded_bytes(false)), (None, 0));
+            assert_eq!((finish(&mut all), all.lasts.delta_bytes()), (0, 0));
         }
     }
 
@@ -358,11 +282,11 @@ mod tests {
     fn colors_with_keys_or_holds_are_found_without_visiting_the_others() {
         let mut all = Committed::default();
         for color in (0..20_000).map(Color) {
-            all.apply(color, Change::Last(b"t", Some(SeqNum::MIN)));
+            all.apply(color, Change::Last(b"t", Some(SeqNum::MIN)), true);
         }
         for last in [Some(SeqNum::MIN), None] {
-            all.apply(Color(7000), Change::Last(b"idempotency-key:a", last));
-            all.apply(Color(9000), Change::Last(b"kafka.open:1", last));
+            all.apply(Color(7000), Change::Last(b"idempotency-key:a", last), true);
+            all.apply(Color(9000), Change::Last(b"kafka.open:1", last), true);
             take_visits();
             assert!(all.keyed_from(Color(0)).eq(last.map(|_| Color(7000))) && take_visits() < 400);
             assert!(all.held().iter().eq(last.map(|_| &Color(9000))));

@@ -5,20 +5,31 @@ use flexlog_protocol::table::{Rank, Scan, Table};
 use prost::encoding::{decode_varint, encode_varint};
 
 /// Ranks the values by their numbers. A value is the epoch as a varint, and then the counter in little-endian order
-/// without its final zeros.
+/// without its final zeros. An empty value stands for no number, and ranks last.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ByNumber;
 
 impl Rank for ByNumber {
     #[inline]
     fn rank(mut value: &[u8]) -> u64 {
-        let epoch = decode_varint(&mut value).unwrap_or_default();
+        let Ok(epoch) = decode_varint(&mut value) else { return u64::MAX };
         epoch << 32 | value.iter().take(4).rev().fold(0, |counter, byte| counter << 8 | u64::from(*byte))
     }
 }
 
 pub(crate) fn number_of(value: &[u8]) -> SeqNum {
     SeqNum::from_raw(ByNumber::rank(value))
+}
+
+/// Calls `with` with the value that stands for a number.
+#[inline]
+pub(crate) fn with_value<T>(number: SeqNum, with: impl FnOnce(&[u8]) -> T) -> T {
+    let mut value = [0; 9];
+    let mut rest = &mut value[..];
+    encode_varint(number.epoch().0.into(), &mut rest);
+    rest[..4].copy_from_slice(&number.counter().to_le_bytes());
+    let unused = rest.len() - 4 + number.counter().leading_zeros() as usize / 8;
+    with(&value[..value.len() - unused])
 }
 
 /// A sorted map from byte strings to numbers. A clone shares its memory.
@@ -32,15 +43,10 @@ impl Numbers {
 
     /// Sets or removes a key's number, and returns the previous one.
     pub(crate) fn put(&mut self, key: &[u8], number: Option<SeqNum>) -> Option<SeqNum> {
-        let mut value = [0; 9];
-        let len = number.map(|number| {
-            let mut rest = &mut value[..];
-            encode_varint(number.epoch().0.into(), &mut rest);
-            rest[..4].copy_from_slice(&number.counter().to_le_bytes());
-            let unused = rest.len() - 4 + number.counter().leading_zeros() as usize / 8;
-            value.len() - unused
-        });
-        self.0.put(key, len.map(|len| &value[..len]), number_of)
+        match number {
+            Some(number) => with_value(number, |value| self.0.put(key, Some(value), number_of)),
+            None => self.0.put(key, None, number_of),
+        }
     }
 
     /// The entries from the key `from` on whose numbers are at most `upto`, ascending.

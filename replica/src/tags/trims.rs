@@ -20,7 +20,7 @@ impl Size {
         if is_added {
             *self = Self { tags: self.tags + 1, bytes: self.bytes + tag.len() };
         } else {
-            *self = Self { tags: self.tags - 1, bytes: self.bytes - tag.len() };
+            *self = Self { tags: self.tags.saturating_sub(1), bytes: self.bytes.saturating_sub(tag.len()) };
         }
     }
 
@@ -38,8 +38,6 @@ pub(crate) struct Trims {
     /// The same under [`point_key`].
     by_point: Table,
     pub(crate) size: Size,
-    /// Those of its tags that have a last number too.
-    pub(crate) with_last: Size,
     pub(crate) highest: SeqNum,
     /// Trim points up to here are redundant, since the color is trimmed as far. `None` once they are removed.
     pub(super) redundant_upto: Option<SeqNum>,
@@ -73,7 +71,7 @@ impl Trims {
         self.points.scan(&[], upto).map_while(|tag, point| Some((tag.to_vec(), number_of(point))))
     }
 
-    pub(super) fn put(&mut self, tag: &[u8], point: Option<SeqNum>, has_last: impl FnOnce(&[u8]) -> bool) {
+    pub(super) fn put(&mut self, tag: &[u8], point: Option<SeqNum>) {
         let previous = self.points.put(tag, point);
         if let Some(previous) = previous {
             self.by_point.remove(&point_key(previous, tag));
@@ -84,17 +82,14 @@ impl Trims {
         }
         if previous.is_some() != point.is_some() {
             self.size.count(tag, point.is_some());
-            if has_last(tag) {
-                self.with_last.count(tag, point.is_some());
-            }
         }
     }
 
     /// Removes some redundant trim points. Returns whether none is left.
-    pub(super) fn prune(&mut self, has_last: impl Fn(&[u8]) -> bool) -> bool {
+    pub(super) fn prune(&mut self) -> bool {
         let Some(upto) = self.redundant_upto else { return true };
         let tags = Vec::from_iter(self.ascending(upto).take(limit!(PRUNED_PER_STEP)));
-        tags.iter().for_each(|(tag, _)| self.put(tag, None, &has_last));
+        tags.iter().for_each(|(tag, _)| self.put(tag, None));
         self.redundant_upto.take_if(|_| tags.len() < limit!(PRUNED_PER_STEP)).is_some()
     }
 }

@@ -1,9 +1,22 @@
 //! The crashes of the tag journal, and its behavior on a damaged disk.
 
-use flexlog_protocol::journal::JournalWrite::{self, Append, AppendToRewrite, Attach, BeginRewrite, FinishRewrite};
+use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::journal::JournalWrite::{
+    self, AddPageFile, Append, AppendToRewrite, Attach, BeginRewrite, FinishRewrite, ReleasePageFiles,
+};
+use flexlog_protocol::journal::{JournalReady, Page, PageReader};
 
 use super::*;
 use crate::inspect::{Depth, examine};
+
+/// A page with one entry.
+const PAGE: &[u8] = b"\0\x01\x01kv";
+
+/// Reads the only page of a file. The error says whether it is damaged.
+fn read_page(pages: &dyn PageReader, file: u64) -> Result<(), bool> {
+    let (_, read) = pages.read(&[Page { file, offset: 0, len: PAGE.len() as u16, crc: crc32c(PAGE) }]).remove(0);
+    read.map(|block| assert_eq!(block.as_bytes(), PAGE)).map_err(|error| error.is_damage)
+}
 
 /// A store, and a model of its journal.
 struct Journaled {
@@ -32,6 +45,21 @@ impl Journaled {
             write.apply_to(&mut self.journal, &mut self.rewrite);
             self.store.journal().unwrap().write_journal(write.clone());
         }
+    }
+
+    /// Replaces the journal with one that names a new page file, and returns its id.
+    fn rewrite_with_page(&mut self) -> u64 {
+        let file = self.ready().unused_file;
+        self.write(&[BeginRewrite, AddPageFile(file, PAGE.into()), AppendToRewrite(format!("{file}:").into())]);
+        assert!(self.ready().is_writing_pages);
+        self.work();
+        assert!(!self.ready().is_writing_pages);
+        self.write(&[FinishRewrite]);
+        file
+    }
+
+    fn ready(&mut self) -> JournalReady {
+        self.store.journal().unwrap().ready().unwrap()
     }
 
     fn work(&mut self) {
@@ -73,6 +101,9 @@ impl Journaled {
             while let Some(job) = store.background(Time(0), Lsn(0)).unwrap() {
                 job();
             }
+            if let Some((file, _)) = String::from_utf8_lossy(&state).split_once(':') {
+                read_page(&*found.pages.unwrap(), file.parse().unwrap()).map_err(|_| format!("no page in {file}"))?;
+            }
         }
         Ok(())
     }
@@ -98,6 +129,15 @@ fn try_journal(planted: Option<Bug>) -> Result<(), String> {
     assert_eq!(run.files().len(), 1);
     run.checkpoint(false);
     assert_eq!(run.files().len(), 0);
+    let first = run.rewrite_with_page();
+    run.checkpoint(true);
+    let second = run.rewrite_with_page();
+    run.write(&[ReleasePageFiles(first..=first)]);
+    run.checkpoint(true);
+    run.rewrite_with_page();
+    run.checkpoint(true);
+    let pages = run.store.journal().unwrap().pages();
+    assert_eq!([first, second].map(|file| read_page(&*pages, file)), [Err(true), Ok(())], "one is not released");
     Recorder::unwatch(&run.media, &run.folder);
     flexlog_planted::plant(None::<Bug>);
     for Snapshot { media, folder, fenced } in run.recorder.drain() {
@@ -142,9 +182,23 @@ fn a_damaged_journal_is_reported_until_it_is_rewritten() {
     let report = examine(&run.media.device(), "sim", Some(&run.folder), Depth::Everything);
     assert!(format!("{report:?}").contains(&name));
     run.work();
-    assert!(run.store.journal().unwrap().is_damaged());
+    assert!(run.ready().is_damaged);
     run.write(&[BeginRewrite, AppendToRewrite("original".into()), FinishRewrite]);
     assert!(run.store.checkpoint_wanted());
     run.checkpoint(true);
-    assert_eq!((opened(&run), run.store.journal().unwrap().is_damaged()), (Ok(()), false));
+    assert_eq!((opened(&run), run.ready().is_damaged), (Ok(()), false));
+}
+
+#[test]
+fn a_damaged_page_is_found_by_its_read_by_the_scrub_and_by_verify() {
+    let mut run = Journaled::new();
+    let file = run.rewrite_with_page();
+    run.checkpoint(true);
+    let name = format!("{file:016x}.pages");
+    run.folder.create(&name).unwrap().append(b"\0\x01\x01kw").unwrap();
+    assert_eq!(read_page(&*run.store.journal().unwrap().pages(), file), Err(true));
+    let report = examine(&run.media.device(), "sim", Some(&run.folder), Depth::Everything);
+    assert!(format!("{report:?}").contains(&name));
+    (0..2).for_each(|_| run.work());
+    assert!(run.ready().is_damaged);
 }

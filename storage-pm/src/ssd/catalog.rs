@@ -135,6 +135,17 @@ fn insert(layers: &mut Vec<Vec<Run>>, run: Run) {
 }
 
 impl Catalog {
+    /// The runs are in the order of their files.
+    pub(super) fn new(files: BTreeMap<u64, Entry>, mut runs: Vec<(Color, Run)>) -> Self {
+        runs.sort_by_key(|(color, _)| *color);
+        let colors = runs.chunk_by(|one, next| one.0 == next.0).map(|runs| {
+            let mut layers = Vec::new();
+            runs.iter().for_each(|(_, run)| insert(&mut layers, *run));
+            (runs[0].0, layers)
+        });
+        Self { files, layers: Layers::new(colors) }
+    }
+
     pub(super) fn colors(&self) -> impl Iterator<Item = Color> + use<> {
         self.layers.colors()
     }

@@ -174,7 +174,8 @@ pub(crate) fn encode_table(rows: &[Row]) -> Vec<u8> {
 }
 
 pub(crate) fn decode_table(mut bytes: &[u8]) -> Option<Vec<Row>> {
-    let mut rows: Vec<Row> = Vec::new();
+    // A row with a time takes about this much. Growing a long list would copy it again and again.
+    let mut rows: Vec<Row> = Vec::with_capacity(bytes.len() / 22);
     while !bytes.is_empty() {
         let first = take_key(&mut bytes, rows.last().map_or(ALL_KEYS.start, |row| row.last))?;
         let last = take_key(&mut bytes, first)?;

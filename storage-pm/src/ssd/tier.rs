@@ -102,6 +102,8 @@ struct WriterState {
     /// The files that a trim has cut since they were last visited, and where the next visit starts.
     trimmed: BTreeSet<u64>,
     next_trimmed: u64,
+    /// The files that rest after such a visit: for how many more steps, and whether a trim has cut them meanwhile.
+    resting: BTreeMap<u64, (u64, bool)>,
     /// The same for removals.
     unsampled: BTreeSet<u64>,
     next_sampled: u64,
@@ -191,10 +193,15 @@ impl Tier {
             next_tag_file: last_tag_file.wrapping_add(1).into(),
             archiving: archiving.map(Arc::new),
         }));
+        let (mut files, mut runs) = (BTreeMap::new(), Vec::new());
         for meta in manifest.files {
-            let opened = tier.open_file(meta)?;
-            tier.update_catalog(&mut tier.0.state.lock(), vec![opened], &[]);
+            let (entry, rows) = tier.open_file(meta)?;
+            let id = entry.file.meta().id;
+            tier.0.state.lock().trimmed.extend(rows.is_empty().then_some(id));
+            runs.extend(rows.iter().map(|row| (row.first.0, Run::new(&entry.file, row))));
+            files.insert(id, entry);
         }
+        *tier.0.catalog.write() = Catalog::new(files, runs);
         // Clean up last, so that a refusal changes nothing.
         let folder = &*tier.0.folder;
         for name in names {

@@ -249,6 +249,12 @@ pub enum Bug {
     ChangesBeginTooLate,
     /// See [`ReplicaBug::ColorsStayActive`].
     ColorsStayActive,
+    /// See [`ReplicaBug::ForgottenTagStaysInPage`].
+    ForgottenTagStaysInPage,
+    /// See [`ReplicaBug::RewriteLosesChanges`].
+    RewriteLosesChanges,
+    /// See [`ReplicaBug::PagesAreNotAwaited`].
+    PagesAreNotAwaited,
 }
 
 impl Bug {
@@ -279,7 +285,15 @@ impl Bug {
 
     /// Whether its runs need colors that become idle.
     pub(crate) fn needs_idle_colors(self) -> bool {
-        matches!(self, Self::EndLoadedTooEarly | Self::ChangesBeginTooLate | Self::ColorsStayActive)
+        matches!(
+            self,
+            Self::EndLoadedTooEarly
+                | Self::ChangesBeginTooLate
+                | Self::ColorsStayActive
+                | Self::ForgottenTagStaysInPage
+                | Self::RewriteLosesChanges
+                | Self::PagesAreNotAwaited
+        )
     }
 
     /// Whether its runs need cloned applications.
@@ -297,7 +311,9 @@ impl Bug {
     pub(crate) fn needs_conditions(self) -> bool {
         matches!(
             self,
-            Self::CheckpointLosesLasts
+            Self::ForgottenTagStaysInPage
+                | Self::RewriteLosesChanges
+                | Self::CheckpointLosesLasts
                 | Self::JournalLosesLasts
                 | Self::LastsNotTakenBack
                 | Self::LearnerLosesLasts
@@ -381,6 +397,9 @@ impl Bug {
             Some(Self::EndLoadedTooEarly) => plant(Some(LeaderBug::EndLoadedTooEarly)),
             Some(Self::ChangesBeginTooLate) => plant(Some(ReplicaBug::ChangesBeginTooLate)),
             Some(Self::ColorsStayActive) => plant(Some(ReplicaBug::ColorsStayActive)),
+            Some(Self::ForgottenTagStaysInPage) => plant(Some(ReplicaBug::ForgottenTagStaysInPage)),
+            Some(Self::RewriteLosesChanges) => plant(Some(ReplicaBug::RewriteLosesChanges)),
+            Some(Self::PagesAreNotAwaited) => plant(Some(ReplicaBug::PagesAreNotAwaited)),
             _ => plant(bug.filter(|bug| *bug == Self::RestartForgetsCommit)),
         }
     }

@@ -55,6 +55,10 @@ impl Probes {
             "MAX_ACTIVE" => &[0, 0, 1, 2],
             "MAX_LOADED" => &[1, 1, 2, 3],
             "MAX_AREA_COLORS" | "MAX_AREA_TAGS" => &[2, 4, u16::MAX, u16::MAX],
+            "UNPAGED_CHUNKS" => &[0, 0, 0, 4],
+            "MAX_RECENT" => &[0, 0, 2, u16::MAX],
+            "FILE_CHUNKS" => &[2, 64, 64],
+            "PAGE_CACHE_BYTES" => &[0, 0, 400, 4000],
             "RECENT_CHUNKS" => &[2, 12, 24],
             _ => &[],
         };

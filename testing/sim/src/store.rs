@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::holes::NumberSet;
-use flexlog_protocol::journal::{JournalStore, JournalWrite};
+use flexlog_protocol::journal::{JournalReady, JournalStore, JournalWrite, PageReader};
 use flexlog_protocol::media::{
     Background, FenceId, LaterScrub, LogStore, Query, ReadError, Reading, Recovered, Room, Scanning, StoreError, Usage,
 };
@@ -72,8 +72,8 @@ pub(crate) struct Observed {
     rewrite: Vec<u8>,
     is_attached: bool,
     /// The state of the real journal when it was last borrowed.
-    is_ready_for_rewrite: bool,
-    is_journal_damaged: bool,
+    ready: Option<JournalReady>,
+    pages: Option<Arc<dyn PageReader>>,
 }
 
 impl Observed {
@@ -95,8 +95,8 @@ impl Observed {
             journal,
             rewrite: Vec::new(),
             is_attached: false,
-            is_ready_for_rewrite: false,
-            is_journal_damaged: false,
+            ready: None,
+            pages: recovered.pages.clone(),
         }
     }
 
@@ -192,8 +192,7 @@ impl LogStore for Observed {
 
     fn journal(&mut self) -> Option<&mut dyn JournalStore> {
         let journal = self.store.journal()?;
-        self.is_ready_for_rewrite = journal.is_ready_for_rewrite();
-        self.is_journal_damaged = journal.is_damaged();
+        self.ready = journal.ready();
         Some(self)
     }
 
@@ -317,6 +316,10 @@ impl LogStore for Observed {
         self.store.scrub_area(query, into)
     }
 
+    fn area_colors(&self) -> Vec<Color> {
+        self.store.area_colors()
+    }
+
     fn scrub_files(&self, bytes: u64) -> Option<LaterScrub> {
         // Files are small here, and a pass should still overlap with rewrites and restarts.
         self.store.scrub_files(bytes / 8)
@@ -357,12 +360,12 @@ impl JournalStore for Observed {
         }
     }
 
-    fn is_ready_for_rewrite(&self) -> bool {
-        self.is_ready_for_rewrite
+    fn ready(&self) -> Option<JournalReady> {
+        self.ready
     }
 
-    fn is_damaged(&self) -> bool {
-        self.is_journal_damaged
+    fn pages(&self) -> Arc<dyn PageReader> {
+        self.pages.clone().unwrap_or_else(|| unreachable!("a store with a journal has pages"))
     }
 }
 

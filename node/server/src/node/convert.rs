@@ -97,7 +97,8 @@ async fn check_replicas(storage: &Storage, metadata: &Embedded, cluster: Cluster
                 path.display()
             ));
         }
-        let (_, recovered) = inspect::recover(&path).map_err(|error| format!("{error}. {REPLACE}"))?;
+        let (_, recovered) = inspect::recover(&path, ssd_of(storage, record).as_deref())
+            .map_err(|error| format!("{error}. {REPLACE}"))?;
         let (core, _) = Replica::restore(record.replica, record.shard, recovered)
             .map_err(|error| format!("{}: {error}. {REPLACE}", path.display()))?;
         let lacks = stores::lacking(metadata, record.shard, &[(&path, &core)]).await;
@@ -108,13 +109,17 @@ async fn check_replicas(storage: &Storage, metadata: &Embedded, cluster: Cluster
     Ok(())
 }
 
-/// Checks a replica's area and SSD files, and returns its superblock; `None` for a device, which only an opening reads.
-fn check_files(storage: &Storage, record: &ReplicaRecord, path: &Path) -> Result<Option<Superblock>, String> {
-    let ssd = match &storage.ssd {
+/// The folder of a replica's SSD files, unless it is the usual one.
+fn ssd_of(storage: &Storage, record: &ReplicaRecord) -> Option<PathBuf> {
+    match &storage.ssd {
         SsdPlace::In(parent) => Some(replica_folder(parent, record.replica)),
         SsdPlace::Beside | SsdPlace::Nowhere => None,
-    };
-    let report = match inspect::inspect(path, ssd.as_deref()) {
+    }
+}
+
+/// Checks a replica's area and SSD files, and returns its superblock; `None` for a device, which only an opening reads.
+fn check_files(storage: &Storage, record: &ReplicaRecord, path: &Path) -> Result<Option<Superblock>, String> {
+    let report = match inspect::inspect(path, ssd_of(storage, record).as_deref()) {
         Ok(report) => report,
         Err(InspectError::Device { .. }) => return Ok(None),
         Err(InspectError::NotAReplica { .. }) => return Err(format!("{} has no store. {REPLACE}", path.display())),

@@ -9,7 +9,7 @@ use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Request, RequestId, SpentTags};
 use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange, ShardRequest};
 use flexlog_protocol::{Color, Note};
-use flexlog_replica::Replica;
+use flexlog_replica::{Miss, Replica};
 use rustc_hash::FxHashSet;
 
 use crate::engine::Engine;
@@ -62,7 +62,8 @@ impl Reaper {
         let mut done = Vec::new();
         for &color in self.pending.iter().take(MAX_CHECKS) {
             let before = requests.len();
-            requests.extend(next_steps(member, color).into_iter().take(MAX_IN_FLIGHT - before));
+            let Ok(steps) = next_steps(member, color) else { continue };
+            requests.extend(steps.into_iter().take(MAX_IN_FLIGHT - before));
             if requests.len() == MAX_IN_FLIGHT {
                 break;
             }
@@ -89,20 +90,20 @@ impl Reaper {
 }
 
 /// The next requests that remove a color's remains from a member.
-fn next_steps(member: &Replica, color: Color) -> Vec<Request> {
+fn next_steps(member: &Replica, color: Color) -> Result<Vec<Request>, Miss> {
     match member.phase(color) {
         Phase::Open => {}
-        Phase::Dropped if member.last_number(color) <= member.trim_point(color) => return Vec::new(),
+        Phase::Dropped if member.last_number(color) <= member.trim_point(color) => return Ok(Vec::new()),
         Phase::Importing | Phase::Closing | Phase::Closed | Phase::Dropped => {
             let ask = Ask::Command(Command::Enter(PhaseChange { color, attempt: 0, phase: Phase::Dropped }));
-            return vec![Request::Shard { id: ID, request: Box::new(ShardRequest { shard: member.shard(), ask }) }];
+            return Ok(vec![Request::Shard { id: ID, request: Box::new(ShardRequest { shard: member.shard(), ask }) }]);
         }
     }
     if let Some(upto) = member.last_number(color).filter(|last| Some(*last) > member.trim_point(color)) {
-        return vec![Request::Trim { id: ID, color, upto }];
+        return Ok(vec![Request::Trim { id: ID, color, upto }]);
     }
-    let SpentTags { point: upto, tags } = member.spent_tags(color);
+    let SpentTags { point: upto, tags } = member.spent_tags(color)?;
     let forget =
         |tag| Request::Note { id: ID, shard: member.shard(), note: Note::TrimTag { color, tag, upto, forget: true } };
-    tags.into_iter().map(forget).collect()
+    Ok(tags.into_iter().map(forget).collect())
 }

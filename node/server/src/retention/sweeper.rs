@@ -15,6 +15,7 @@
 //! whose keys may expire are scanned in turns, a bounded number each second unless that frees keys.
 //! Ages come from the time index, which errs towards keeping.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::mem;
 use std::num::NonZeroU64;
@@ -55,7 +56,7 @@ const EXPIRED_KEYS_LEVEL: u32 = 5;
 const AFTER_PRODUCERS: &str = "idempotency-key:kafka;";
 
 /// The reason why a tag loses its slot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Reason {
     Trimmed,
     TrimmedProducer,
@@ -85,6 +86,16 @@ impl Reason {
         };
         found.into_iter().flat_map(|(tag, _)| Tag::new(tag)).collect()
     }
+
+    /// Like [`Self::select`], for the tags of `color` from `from` on. `None` if it found none before a page was missing.
+    fn find(self, member: &Replica, color: Color, from: &[u8], upto: SeqNum, limit: usize) -> Option<Vec<Tag>> {
+        let has_missed = &Cell::new(false);
+        let idle = |start: &str| {
+            let tags = member.idle_tags(color, start.as_bytes().max(from), upto);
+            tags.map_while(|tag| tag.inspect_err(|_| has_missed.set(true)).ok().filter(|_| !has_missed.get()))
+        };
+        Some(self.select(idle, upto, limit)).filter(|tags| !tags.is_empty() || !has_missed.get())
+    }
 }
 
 /// The progress of the scans for spent keys.
@@ -93,6 +104,8 @@ pub(crate) struct Sweeper {
     /// The colors that may have tags to free, in order and as a set.
     scans: VecDeque<Color>,
     queued: FxHashSet<Color>,
+    /// The last tag that each unfinished scan has found. Starting over would never reach the last pages.
+    reached: FxHashMap<(Color, Reason), Tag>,
     /// The next color of the pass over those whose keys may expire, and of the pass over all if one is running.
     next_expiring: Color,
     next_of_all: Option<Color>,
@@ -191,8 +204,8 @@ impl Sweeper {
         }
         let tag = Tag::new(EXPIRED_KEYS_TAG).ok()?;
         let (done, held) = member.held_by_released_keys(color, &tag)?;
-        let live = Reason::ExpiredKey.select(|from| member.idle_tags(color, from.as_bytes(), held), held, 1);
-        let upto = if live.is_empty() { held } else { expired?.min(held) };
+        let live = Reason::ExpiredKey.find(member, color, &[], held, 1);
+        let upto = if live.is_some_and(|live| live.is_empty()) { held } else { expired?.min(held) };
         (done < Some(upto)).then_some(Note::TrimTag { color, tag, upto, forget: false })
     }
 
@@ -207,24 +220,30 @@ impl Sweeper {
         for _ in 0..self.scans.len().min(MAX_COLORS) {
             let color = self.scans.pop_front().inspect(|color| _ = self.queued.remove(color));
             let Some(color) = color.filter(|color| member.phase(*color) == Phase::Open) else { continue };
-            let select = |reason: Reason, upto, limit| {
-                reason.select(|from| member.idle_tags(color, from.as_bytes(), upto), upto, limit)
-            };
-            let selected_before = selected;
+            let mut is_finished = true;
             for reason in [Reason::Trimmed, Reason::TrimmedProducer, Reason::ExpiredKey, Reason::IdleProducer] {
+                let reached = self.reached.remove(&(color, reason));
                 let upto = match reason {
                     Reason::Trimmed => member.trim_point(color),
                     Reason::TrimmedProducer => {
-                        let point = member.trim_point(color).filter(|point| !select(reason, *point, 1).is_empty());
+                        let may_have = |point: &_| reason.find(member, color, &[], *point, 1) != Some(Vec::new());
+                        let point = member.trim_point(color).filter(may_have);
                         point.and_then(|point| Some(older_than(color, PRODUCER_RETRY_SECS)?.min(point)))
                     }
                     _ => self.max_age(color, reason).and_then(|age| older_than(color, age)),
                 };
                 let Some(upto) = upto else { continue };
-                let tags = select(reason, upto, MAX_TAGS - selected);
-                if tags.is_empty() {
+                let from = reached.as_ref().map_or(&[][..], |tag| tag.as_bytes());
+                let tags = reason.find(member, color, from, upto, MAX_TAGS - selected);
+                // A scan ends when it finds nothing from the start.
+                if reached.is_none() && tags.as_ref().is_some_and(Vec::is_empty) {
                     continue;
                 }
+                is_finished = false;
+                self.queue(color);
+                let reached = tags.as_ref().map_or(reached, |tags| tags.last().cloned());
+                self.reached.extend(reached.map(|tag| ((color, reason), tag)));
+                let Some(tags) = tags.filter(|tags| !tags.is_empty()) else { break };
                 selected += tags.len();
                 if matches!(reason, Reason::Trimmed | Reason::TrimmedProducer) {
                     let notes = tags.into_iter().map(|tag| Note::TrimTag { color, tag, upto, forget: true });
@@ -233,12 +252,10 @@ impl Sweeper {
                     requests.push(Request::ReleaseTags { id: ID, color, tags, upto });
                     releases += 1;
                 }
-                // A scan ends when it finds nothing.
-                self.queue(color);
                 self.has_found = true;
                 break;
             }
-            if selected == selected_before {
+            if is_finished {
                 let expired = self.max_age(color, Reason::ExpiredKey).and_then(|age| older_than(color, age));
                 if let Some(note) = self.trim_of_expired_keys(member, color, expired) {
                     requests.push(Request::Note { id: ID, shard, note });
@@ -249,6 +266,7 @@ impl Sweeper {
                 break;
             }
         }
+        self.reached.retain(|(color, _), _| self.queued.contains(color));
         if self.has_found && self.is_idle() {
             self.take_turn(member);
         }
@@ -285,7 +303,7 @@ mod tests {
             let first_producers = all[..4].to_vec();
             all.extend(keys.iter().cloned().chain(["a".to_owned(), "z".to_owned()]));
             all.sort();
-            let visited = std::cell::Cell::new(0);
+            let visited = Cell::new(0);
             let idle = |from: &'static str| {
                 let rest = all.iter().skip_while(move |tag| tag.as_str() < from);
                 rest.map(|tag| (tag.clone().into_bytes(), SeqNum::MIN)).inspect(|_| visited.set(visited.get() + 1))

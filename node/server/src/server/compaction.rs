@@ -20,11 +20,12 @@ use flexlog_engine::cleaner::{Compacted, Segment};
 use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, Compaction, Lsn, SeqNum, ShardId};
+use flexlog_replica::Replica;
 use flexlog_tree_config::access::composed;
 use flexlog_tree_config::operations::OperationError;
 use futures::future::join_all;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::file::ProgressFile;
 use self::lane::Lane;
@@ -41,6 +42,9 @@ use crate::logging;
 use crate::metrics::Report;
 
 const PLAN_EVERY: Duration = Duration::from_secs(1);
+/// A plan pauses after this many colors, so that its share of the processor does not grow with them.
+const PLANNED_AT_ONCE: usize = 2048;
+const PLAN_PAUSE: Duration = Duration::from_millis(100);
 /// The interval between looks at the settings of topics, while the metadata changes.
 const SEGMENTS_EVERY: Duration = Duration::from_secs(3);
 /// Milliseconds between looks at a wide color, whose appends to other shards this server does not see.
@@ -83,6 +87,16 @@ struct State {
     /// The commits at the last two plans. While they stay, no color needs a look before `deadline`.
     commits: [Lsn; 2],
     deadline: Option<u64>,
+}
+
+/// The states of the tracked colors, for the report.
+#[derive(Default)]
+struct Counts {
+    colors: u64,
+    queued: u64,
+    failing: u64,
+    /// A color's name, and its error.
+    first_failure: Option<(String, String)>,
 }
 
 /// Schedules the cleaner's turns.
@@ -134,7 +148,7 @@ impl Compactor {
             let mut due = ticks(PLAN_EVERY);
             while lifecycle.until_stopped(due.tick()).await.is_some() {
                 lifecycle.until_stopped(self.follow_policies(&file)).await;
-                self.plan(file.now());
+                lifecycle.until_stopped(self.plan(file.now())).await;
                 self.runner.close_if_idle();
                 let has_timers = self.state.borrow().deadline.is_some();
                 file.save_if_due(has_timers).await;
@@ -223,43 +237,62 @@ impl Compactor {
     }
 
     /// Queues the colors that have changed or are due, and reports the state of all.
-    fn plan(&self, now: u64) {
-        let engine = self.driver.engine();
-        let mut state = self.state.borrow_mut();
-        let Some(member) = engine.current_member().filter(|_| !state.colors.is_empty()) else {
+    async fn plan(&self, now: u64) {
+        let commit = self.driver.engine().current_member().map(Replica::commit);
+        let mut counts = Counts::default();
+        {
+            let mut state = self.state.borrow_mut();
+            let Some(commit) = commit.filter(|_| !state.colors.is_empty()) else {
+                (state.deadline, state.commits) = Default::default();
+                return self.publish(&Counts { colors: state.colors.len() as u64, ..counts });
+            };
+            let commits = [state.commits[1], commit];
+            if mem::replace(&mut state.commits, commits) == commits && state.deadline.is_none_or(|at| at > now) {
+                return;
+            }
             state.deadline = None;
-            state.commits = Default::default();
-            return self.publish(&state);
-        };
-        let commits = [state.commits[1], member.commit()];
-        if mem::replace(&mut state.commits, commits) == commits && state.deadline.is_none_or(|at| at > now) {
-            return;
         }
         let rights = self.access.policy();
         let scopes = rights.grants.values().flat_map(BTreeMap::keys);
         let prefixes: BTreeSet<&str> = scopes.filter(|scope| !scope.is_exact()).map(|scope| scope.text()).collect();
-        for (color, tracked) in &mut state.colors {
+        let mut from = Color(0);
+        while let Some(next) = self.plan_some(from, now, &prefixes, &mut counts) {
+            from = next;
+            sleep(PLAN_PAUSE).await;
+        }
+        self.publish(&counts);
+    }
+
+    /// Plans for some colors from `from` on. Returns the next, if there is one.
+    fn plan_some(&self, from: Color, now: u64, prefixes: &BTreeSet<&str>, counts: &mut Counts) -> Option<Color> {
+        let engine = self.driver.engine();
+        let State { colors, deadline, .. } = &mut *self.state.borrow_mut();
+        let (member, mut colors) = (engine.current_member()?, colors.range_mut(from..));
+        for (color, tracked) in colors.by_ref().take(PLANNED_AT_ONCE) {
             let seen = Some((member.stable(*color), member.tag_slots_of(*color), self.max_bytes(*color)));
             let has_changed = tracked.seen != seen && tracked.failures == 0;
             let is_due = has_changed || tracked.deadline.is_some_and(|at| at <= now);
             if is_due && !tracked.is_queued && member.phase(*color) == Phase::Open {
                 tracked.seen = seen;
                 tracked.is_queued = true;
-                self.short.push(lane::tenant_of(&composed(&tracked.name), &prefixes).to_owned(), *color);
+                self.short.push(lane::tenant_of(&composed(&tracked.name), prefixes).to_owned(), *color);
+            }
+            *deadline = deadline.iter().copied().chain(tracked.deadline).min();
+            counts.colors += 1;
+            counts.queued += u64::from(tracked.is_queued);
+            if tracked.failures >= REPORTED_FAILURES {
+                counts.failing += 1;
+                counts.first_failure.get_or_insert_with(|| (tracked.name.clone(), tracked.error.clone()));
             }
         }
-        state.deadline = state.colors.values().filter_map(|tracked| tracked.deadline).min();
-        self.publish(&state);
+        colors.next().map(|(color, _)| *color)
     }
 
-    fn publish(&self, state: &State) {
-        let failing: Vec<&Tracked> = state.colors.values().filter(|it| it.failures >= REPORTED_FAILURES).collect();
+    fn publish(&self, &Counts { colors, queued, failing, ref first_failure }: &Counts) {
         let mut stats = self.report.compaction.lock();
-        stats.colors = state.colors.len() as u64;
-        stats.queued = state.colors.values().filter(|tracked| tracked.is_queued).count() as u64;
-        stats.failing = failing.len() as u64;
-        stats.warning = failing.first().map(|Tracked { name, error, .. }| {
-            let others = if failing.len() > 1 { format!(" and {} more", failing.len() - 1) } else { String::new() };
+        (stats.colors, stats.queued, stats.failing) = (colors, queued, failing);
+        stats.warning = first_failure.as_ref().map(|(name, error)| {
+            let others = if failing > 1 { format!(" and {} more", failing - 1) } else { String::new() };
             format!("cannot compact color '{name}'{others}, so obsolete records stay: {error}")
         });
     }

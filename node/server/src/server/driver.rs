@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::media::Background;
 use flexlog_protocol::{Incarnation, ShardId, Time, View};
-use flexlog_replica::ConnId;
+use flexlog_replica::{ConnId, Miss};
 use flexlog_storage_pm::ssd::with_archive_gate;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::{spawn_blocking, spawn_local};
@@ -21,6 +21,8 @@ use crate::logging;
 const SLOW_READERS: usize = 4;
 /// The most concurrent reads of the archive, which is half of a runtime's blocking threads. Clients retry any others.
 const ARCHIVE_READERS: usize = 256;
+/// How long a task waits for pages of tags.
+const PAGES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks of the stores' files and of the shards' members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -45,6 +47,8 @@ pub(super) struct Driver {
     /// The bytes of the engine's held appends after its last run, and the signal that they have shrunk.
     held_bytes: Cell<usize>,
     released: Notify,
+    /// Notified after each read of SSD files.
+    read: Notify,
     readers: Semaphore,
     archive_readers: Arc<Semaphore>,
     /// Limits background work to one store for each core: a move compresses, and holds its segments in memory.
@@ -63,6 +67,7 @@ impl Driver {
             rearm: Notify::new(),
             held_bytes: Cell::new(0),
             released: Notify::new(),
+            read: Notify::new(),
             readers: Semaphore::new(SLOW_READERS),
             archive_readers: Arc::new(Semaphore::new(ARCHIVE_READERS)),
             worker: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
@@ -193,6 +198,20 @@ impl Driver {
             Err(error) => logging::error!(%error, "a read of SSD files panicked or was cancelled"),
         }
         self.run();
+        self.read.notify_waiters();
+    }
+
+    /// Waits for the pages of tags that lookups have missed. Returns false if that takes too long.
+    pub(super) async fn wait_for_pages(&self, misses: &[Miss]) -> bool {
+        self.run_again();
+        let all = async {
+            for miss in misses {
+                while !miss.is_over() {
+                    self.read.notified().await;
+                }
+            }
+        };
+        tokio::time::timeout(PAGES_TIMEOUT, all).await.is_ok()
     }
 
     async fn work(self: Rc<Self>, store: StoreAt, work: Background) {

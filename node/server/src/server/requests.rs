@@ -9,14 +9,13 @@ use std::sync::Arc;
 use flexlog_admin::control::Control;
 use flexlog_protocol::api::{
     Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, NewColor, Placement, Request, RequestId, Retention,
-    RetentionChange, SpentTags, Status,
+    RetentionChange, Status,
 };
 use flexlog_protocol::compaction::POLICY_LABEL;
 use flexlog_protocol::labels::{self, LabelReply, LabelRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::topic::Definition;
-use flexlog_protocol::transaction::producer_of_hold;
-use flexlog_protocol::{Color, Labels, SeqNum};
+use flexlog_protocol::{Color, Labels};
 use flexlog_replica::ConnId;
 use flexlog_tree_config::ColorRecord;
 use tokio::sync::Semaphore;
@@ -306,12 +305,6 @@ impl Dispatcher {
                     let trimmed = engine.trim_point(color);
                     Answer::Aux { id, value: self.auxiliary.borrow_mut().get_or_set(color, number, set, trimmed) }
                 }
-            }
-            Request::SpentTags { id, color } if engine.has_members() => {
-                let mut spent = engine.spent_tags(color).unwrap_or(SpentTags { point: SeqNum::MIN, tags: Vec::new() });
-                // A transaction stays open when its first record is trimmed.
-                spent.tags.retain(|tag| producer_of_hold(tag.as_bytes()).is_none());
-                Answer::SpentTags { id, spent }
             }
             Request::Since { id, color, unix_secs } if engine.has_members() => {
                 Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }

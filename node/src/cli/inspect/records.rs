@@ -50,7 +50,7 @@ pub(super) fn run(folders: &Folders, args: &RecordArgs) -> Result<(), Stop> {
     let (replica, _) = Replica::restore(ReplicaId::default(), history.shard, recovered)
         .map_err(|error| Stop::Failed(format!("{}: {error}: see `flexlog verify`", dir.display())))?;
 
-    let mut colors: BTreeSet<Color> = replica.numbered_colors().collect();
+    let mut colors: BTreeSet<Color> = replica.numbered_colors(|_| true).collect();
     if let Some(id) = args.color_id {
         colors.retain(|color| color.0 == id);
         if colors.is_empty() {

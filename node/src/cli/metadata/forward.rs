@@ -38,6 +38,9 @@ pub(crate) struct ForwardArgs {
     /// The folders of stopped replicas, or their parent folders. They are not modified.
     #[arg(value_name = "REPLICA_FOLDER")]
     replicas: Vec<PathBuf>,
+    /// The folder of the SSD files, if the replicas were started with --ssd.
+    #[arg(long, value_name = "DIR")]
+    ssd: Option<PathBuf>,
     /// Update the metadata instead of only reporting the differences.
     #[arg(long)]
     yes: bool,
@@ -71,8 +74,8 @@ pub(super) async fn run(args: ForwardArgs) -> Result<(), Stop> {
     let cluster = operations::cluster(&metadata).await?.ok_or_else(no_metadata)?;
     let (tree, mut all) = (operations::tree(&metadata).await?, Vec::new());
     for above in if args.replicas.is_empty() { std::slice::from_ref(&given) } else { &args.replicas } {
-        for (path, _) in Folders::at(above).replicas()? {
-            all.push(read(path, cluster.id, &tree)?);
+        for (path, ssd) in Folders::at(above, args.ssd.as_deref()).replicas()? {
+            all.push(read(path, ssd.as_deref(), cluster.id, &tree)?);
         }
     }
     let (lacks, mut output) = (lacks(&metadata, &tree, &all).await?, Output::new(false));
@@ -113,9 +116,9 @@ pub(super) async fn run(args: ForwardArgs) -> Result<(), Stop> {
 }
 
 /// Reads a replica's folder, and refuses one that the metadata cannot be brought forward to.
-fn read(path: PathBuf, cluster: ClusterId, tree: &Tree) -> Result<Found, Stop> {
+fn read(path: PathBuf, ssd: Option<&Path>, cluster: ClusterId, tree: &Tree) -> Result<Found, Stop> {
     let refuse = |why: String| Stop::Failed(format!("{} {why}. Nothing was changed", path.display()));
-    let (store, mut recovered) = inspect::recover(&path)?;
+    let (store, mut recovered) = inspect::recover(&path, ssd)?;
     // A store notes commits late, and the last entries may be those that end a move or a restore.
     recovered.committed = recovered.entries.last().map_or(recovered.committed, |last| last.lsn);
     let replica = store.replica;
@@ -145,7 +148,7 @@ fn read(path: PathBuf, cluster: ClusterId, tree: &Tree) -> Result<Found, Stop> {
     let (core, _) = Replica::restore(replica, record.shard, recovered).map_err(|error| {
         refuse(format!("has a log that cannot be used: {error}. Leave it out, and replace the replica"))
     })?;
-    if let Some(color) = core.numbered_colors().find(|color| tree.position(color.owner()).is_none()) {
+    if let Some(color) = core.numbered_colors(|color| tree.position(color.owner()).is_none()).next() {
         return Err(refuse(format!(
             "has color {color} of a sequencer that the metadata does not have: use a newer copy"
         )));

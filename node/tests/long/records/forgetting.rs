@@ -56,7 +56,7 @@ async fn nothing_remains_but_their_positions_stay_safe() {
     server.terminate();
 
     assert_eq!(operations::tombstones(&Embedded::open(folder.path().join("metadata")).unwrap()).await, Ok(Vec::new()));
-    let (store, recovered) = inspect::recover(&folder.path().join("replica-1")).unwrap();
+    let (store, recovered) = inspect::recover(&folder.path().join("replica-1"), None).unwrap();
     let (replica, _) = Replica::restore(store.replica, flexlog_protocol::ShardId(1), recovered).unwrap();
     assert!(replica.colors_from(Color(0)).count() <= 2, "{:?}", replica.summary());
     let verified = flexlog_testkit::run(flexlog(&["verify"], folder.path()), b"");

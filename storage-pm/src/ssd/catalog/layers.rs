@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use flexlog_protocol::table::Table;
+use flexlog_protocol::table::{Builder, Table};
 use flexlog_protocol::{Color, Epoch, SeqNum, UnixNanos};
 use prost::encoding::{decode_varint, encode_varint};
 use rustc_hash::FxHashMap;
@@ -66,7 +66,29 @@ pub(super) fn overlapping(layer: Layer<'_>, numbers: Range<SeqNum>) -> impl Iter
     (first..layer.len()).map(move |at| layer[at]).take_while(move |run| run.first < numbers.end)
 }
 
+/// The encoding of a color's layers, if they are short.
+fn short(layers: &[Vec<Run>]) -> Option<Vec<u8>> {
+    let [runs] = layers else { return None };
+    (runs.len() <= MAX_ENCODED).then(|| encode(runs))
+}
+
 impl Layers {
+    /// Builds them from ascending colors, which takes no search.
+    pub(super) fn new(colors: impl Iterator<Item = (Color, Vec<Vec<Run>>)>) -> Self {
+        let (mut all, mut block, mut colors) = (Self::default(), Builder::default(), colors.peekable());
+        while let Some((color, layers)) = colors.next() {
+            match short(&layers) {
+                Some(bytes) => block.push(&color.0.to_be_bytes(), &bytes),
+                None => all.update(color, |empty| *empty = layers),
+            }
+            if block.is_full() || colors.peek().is_none() && !block.is_empty() {
+                let ascends = all.short.push(block.take());
+                debug_assert!(ascends);
+            }
+        }
+        all
+    }
+
     pub(super) fn of(&self, color: Color) -> impl Iterator<Item = Layer<'_>> {
         let others = self.others.get(&color);
         let short = others.is_none().then(|| self.short.get(&color.0.to_be_bytes())).flatten();
@@ -95,10 +117,8 @@ impl Layers {
             None => Vec::from_iter(self.short.get(&key).map(decode)),
         };
         change(&mut layers);
-        if let [runs] = &layers[..]
-            && runs.len() <= MAX_ENCODED
-        {
-            self.short.insert(&key, &encode(runs));
+        if let Some(bytes) = short(&layers) {
+            self.short.insert(&key, &bytes);
             return;
         }
         self.short.remove(&key);

@@ -59,12 +59,14 @@ impl Tier {
         let found = self.change(|state| {
             self.note_trims(state, changes.trims);
             self.note_removals(state, &changes.removals);
+            self.spare_resting(state);
             self.reclaim(state, &mut reclaimed)?;
             Ok(match self.next_unsampled(state).map(|id| self.sample(state, id)) {
                 _ if !state.trimmed.is_empty() => NextStep::Soon,
                 Some(true) => NextStep::Soon,
                 Some(false) if self.is_nearly_full() => NextStep::Soon,
                 Some(false) => NextStep::AfterPause,
+                None if !state.resting.is_empty() => NextStep::AfterPause,
                 None => NextStep::Never,
             })
         });

@@ -16,6 +16,9 @@ use crate::ssd::rows::ALL_KEYS;
 /// One round of reclaiming ends after this many files, or this many freed bytes.
 const MAX_FILES: usize = 64;
 const MAX_BYTES: u64 = 512 << 20;
+/// A visit decodes all runs of a file. So the file then rests for a step of maintenance for each so many, up to a limit.
+const RUNS_PER_REST: u64 = 4096;
+const MAX_REST: u64 = 60;
 /// The number of blocks from which the removed share of a file is estimated.
 const SAMPLES: usize = 16;
 /// The pause between two samples of an archived file grows fourfold this many times, to some hours.
@@ -84,6 +87,17 @@ impl Tier {
         }
     }
 
+    /// Keeps the next visit from the files that rest, unless space is short.
+    pub(super) fn spare_resting(&self, state: &mut WriterState) {
+        let is_urgent = !state.resting.is_empty() && self.is_nearly_full();
+        state.resting.retain(|id, (steps, is_cut)| {
+            *is_cut |= state.trimmed.remove(id);
+            *steps = if is_urgent { 0 } else { *steps - 1 };
+            state.trimmed.extend((*steps == 0 && *is_cut).then_some(id));
+            *steps > 0
+        });
+    }
+
     /// Visits some of the files that trims have cut, and adds what it frees to `reclaimed`.
     pub(super) fn reclaim(&self, state: &mut WriterState, reclaimed: &mut Reclaimed) -> Result<(), SsdError> {
         let limit = reclaimed.bytes + MAX_BYTES;
@@ -100,6 +114,9 @@ impl Tier {
             let Some(file) = self.file(id) else { continue };
             match self.punch(&file, reclaimed) {
                 Ok(false) => {
+                    let rest =
+                        self.catalog().files.get(&id).map_or(0, |entry| entry.runs / RUNS_PER_REST).min(MAX_REST);
+                    state.resting.extend((rest > 0).then_some((id, (rest, false))));
                     // The removed share of the rest may differ.
                     if self.catalog().files.get(&id).is_some_and(|entry| entry.dead.removed_per_mille > 0) {
                         state.unsampled.insert(id);

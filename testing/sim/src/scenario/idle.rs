@@ -67,7 +67,14 @@ impl Play<'_> {
 }
 
 fn many_colors_are_idle(play: &mut Play<'_>) -> Checked {
-    for (name, value) in [("MAX_ACTIVE", 2), ("MAX_LOADED", 3), ("BLOCK_ENTRIES", 8), ("RECENT_CHUNKS", u16::MAX)] {
+    for (name, value) in [
+        ("MAX_ACTIVE", 2),
+        ("MAX_LOADED", 3),
+        ("BLOCK_ENTRIES", 8),
+        ("RECENT_CHUNKS", u16::MAX),
+        ("PAGES_PER_READ", 8),
+        ("MAX_RECENT", 8),
+    ] {
         set_limit(name, value);
     }
     // Without SSD files a store has no journal, and each checkpoint lists all colors.

@@ -78,6 +78,10 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::CheckpointLosesLasts | Bug::JournalLosesLasts | Bug::LearnerLosesLasts | Bug::LastsNotTakenBack => {
             &[I::ConditionsAlike, I::Mended, I::AlikeBelowStable, I::StaysReadable, I::ClientTellsTheTruth]
         }
+        Bug::ForgottenTagStaysInPage | Bug::RewriteLosesChanges => {
+            &[I::ConditionsAlike, I::Mended, I::AlikeBelowStable, I::StaysReadable, I::ClientTellsTheTruth]
+        }
+        Bug::PagesAreNotAwaited => &[I::Recovery, I::Liveness],
         // It gives numbers again, or members pass by what it says.
         Bug::BelievesOlderMetadata => &[I::OneNumberOneRecord, I::OldIncarnations, I::AlikeBelowStable, I::Liveness],
         Bug::SweepAsksOnlyItsShard | Bug::ForgottenCommitIsAborted => &[I::AllOrNone],
@@ -165,6 +169,12 @@ fn an_unreported_trim_of_a_tag_is_caught() {
 #[test]
 fn a_stale_end_of_an_idle_color_is_caught() {
     assert_eq!(finds(Bug::EndLoadedTooEarly), None);
+}
+
+#[test]
+fn bugs_in_pages_of_tags_are_caught() {
+    let bugs = [Bug::ForgottenTagStaysInPage, Bug::RewriteLosesChanges, Bug::PagesAreNotAwaited];
+    assert_eq!(bugs.map(finds), [None, None, None]);
 }
 
 #[test]

@@ -62,6 +62,12 @@ impl<'a> Form<'a> {
         bytes.first() == Some(&0)
     }
 
+    /// The shard of a [`Narrow`], without decoding the rest.
+    pub(super) fn shard_of(bytes: &[u8]) -> Option<ShardId> {
+        let [0 | 1, narrow @ ..] = bytes else { return None };
+        postcard::from_bytes(narrow).ok().map(ShardId)
+    }
+
     pub(super) fn narrow(&self) -> Option<&Narrow<'a>> {
         if let Self::Plain(narrow) | Self::Configured(narrow) = self { Some(narrow) } else { None }
     }

@@ -176,10 +176,10 @@ impl State {
     pub fn colors_of(&self, shard: ShardId) -> Vec<Color> {
         let prefix = [prefix_of(Kind::Color)];
         let colors = self.entries.iter_from(&prefix).within(&prefix).map_while(|key, value| {
-            let (Key::Color(color), form) = (decode_key(key)?, Form::decode(split(value).1)?) else { return None };
-            let is_on_shard = match form.narrow() {
-                Some(narrow) => narrow.shard == shard.0,
-                None => matches!(form.value()?, Value::Color(record) if record.shards.contains(&shard)),
+            let (Key::Color(color), record) = (decode_key(key)?, split(value).1) else { return None };
+            let is_on_shard = match Form::shard_of(record) {
+                Some(own) => own == shard,
+                None => matches!(Form::decode(record)?.value()?, Value::Color(it) if it.shards.contains(&shard)),
             };
             Some(is_on_shard.then_some(color))
         });

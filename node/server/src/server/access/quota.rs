@@ -57,12 +57,23 @@ pub(super) struct TagQuota {
 }
 
 impl Rights {
-    /// Tells the shares who may have added the tags that they have not counted, if that matters for these appends.
-    pub(super) async fn attribute_tags(&self, appends: &[Arc<Append>]) {
-        let mut records = appends.iter().flat_map(|append| append.records());
-        if !member_of(&self.driver.engine()).is_some_and(is_crowded) || records.all(|it| it.tags().is_empty()) {
+    /// Prepares [`Self::admit_tags`] for these appends, if the shares may refuse them.
+    pub(super) async fn prepare_tags(&self, appends: &[Arc<Append>]) {
+        let tags =
+            || appends.iter().flat_map(|it| it.records().iter().flat_map(Record::tags).map(|tag| (it.color(), tag)));
+        if !member_of(&self.driver.engine()).is_some_and(is_crowded) || tags().next().is_none() {
             return;
         }
+        self.attribute_tags().await;
+        let miss = |(color, tag)| member_of(&self.driver.engine())?.is_new_tag(color, tag).err();
+        let misses = Vec::from_iter(tags().filter_map(miss));
+        if !misses.is_empty() {
+            self.driver.wait_for_pages(&misses).await;
+        }
+    }
+
+    /// Tells the shares who may have added the tags that they have not counted.
+    async fn attribute_tags(&self) {
         let mut due = self.tags.writers_due.lock().await;
         if self.access.now() < *due {
             return;
@@ -94,7 +105,8 @@ impl Rights {
             return true;
         }
         let color = append.color();
-        let mut new: Vec<_> = tags.filter(|tag| member.is_new_tag(color, tag)).collect();
+        // A tag that passes the filter of its page is nearly always in it. Where that matters, the page has been read.
+        let mut new: Vec<_> = tags.filter(|tag| member.is_new_tag(color, tag).is_ok_and(|is_new| is_new)).collect();
         new.sort_unstable();
         new.dedup();
         let mut shares = self.tags.shares.borrow_mut();

@@ -312,7 +312,7 @@ impl Admission<'_> {
             let audit_key =
                 AuditKey { requester, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
             let Some(refusal) = refusal else {
-                self.rights.attribute_tags(run).await;
+                self.rights.prepare_tags(run).await;
                 self.admit_at_rate(&request, run, &caller, &audit_key);
                 continue;
             };

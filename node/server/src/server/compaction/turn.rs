@@ -1,17 +1,19 @@
 //! Executes the steps of the cleaner's turns, through a client with a node's rights.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flexlog_client::{Client, Event, Log, PrevOutcome, Subscription};
+use flexlog_client::{Client, Event, Log, PrevOutcome, SubscribeError, Subscription};
 use flexlog_engine::cleaner::{MAX_KEYS, Observation, Progress, Segment, Step, Turn};
 use flexlog_protocol::compaction::HORIZON_LABEL;
 use flexlog_protocol::quota::{KAFKA_LEADER_TAG, KEY_PREFIX, PRODUCER_PREFIX, producer_of_state};
 use flexlog_protocol::{Color, Compaction, Labels, Record, SeqNum, TombstoneHorizon};
 use flexlog_replica::Replica;
 use flexlog_tree_config::operations;
+use futures::FutureExt;
 use rustc_hash::FxHashMap;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -27,6 +29,8 @@ use crate::server::driver::Driver;
 const SLICE_BYTES: u64 = 64 << 10;
 /// What a record counts besides its size, so that a budget also bounds the number of keys.
 const RECORD_COST: u64 = 128;
+/// The most records for which pages of tags are read together.
+const RECORDS_AHEAD: usize = 256;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The client is closed after this time without a turn.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,6 +60,22 @@ enum Pin {
 impl TurnError {
     pub(super) fn failed(error: impl ToString) -> Self {
         Self::Failed(error.to_string())
+    }
+}
+
+/// The events of a read.
+struct Events {
+    subscription: Subscription,
+    /// Those that were taken early, so that the pages of their tags are read together.
+    ahead: VecDeque<Option<Result<Event, SubscribeError>>>,
+}
+
+impl Events {
+    async fn next(&mut self) -> Option<Result<Event, SubscribeError>> {
+        if let Some(event) = self.ahead.pop_front().or_else(|| self.subscription.next().now_or_never()) {
+            return event;
+        }
+        timeout(READ_TIMEOUT, self.subscription.next()).await.ok()?
     }
 }
 
@@ -164,7 +184,10 @@ impl Runner {
                 Step::Read(numbers) => {
                     // A sweep pauses for each removal. A new subscription would read a whole window again.
                     let continued = paused.take().filter(|(_, next)| *next == numbers.start);
-                    let mut events = continued.map_or_else(|| log.subscribe(numbers.start), |(events, _)| events);
+                    let mut events = continued.map_or_else(
+                        || Events { subscription: log.subscribe(numbers.start), ahead: VecDeque::new() },
+                        |(events, _)| events,
+                    );
                     paused = self.read(&mut events, &mut job, &mut turn, numbers.end).await?.map(|next| (events, next));
                 }
                 Step::Announce(below) => self.announce(&job, below).await?,
@@ -198,14 +221,14 @@ impl Runner {
     /// Passes the records below `end` to the turn. If that stops early, returns the number at which `events` continue.
     async fn read(
         &self,
-        events: &mut Subscription,
+        events: &mut Events,
         job: &mut Job<'_>,
         turn: &mut Turn,
         end: SeqNum,
     ) -> Result<Option<SeqNum>, TurnError> {
         let mut slice = 0;
         loop {
-            let Ok(Some(event)) = timeout(READ_TIMEOUT, events.next()).await else {
+            let Some(event) = events.next().await else {
                 return Err(TurnError::failed("its replicas deliver no records: check them with `flexlog status`"));
             };
             let (number, record) = match event.map_err(TurnError::failed)? {
@@ -216,6 +239,9 @@ impl Runner {
             };
             let cost = record.stored_len() as u64 + RECORD_COST;
             job.budget = job.budget.checked_sub(cost).ok_or(TurnError::TooLong)?;
+            if turn.is_sweeping() && !record.tags().is_empty() {
+                self.read_pages(job.color, number, &record, events).await?;
+            }
             let pin = Cell::new(Some(Pin::Free));
             let continues = turn.record(number, &record, || {
                 pin.set(self.pin_of(job.color, number, &record));
@@ -238,6 +264,38 @@ impl Runner {
         }
     }
 
+    /// Waits until [`Self::pin_of`] has the pages for a record.
+    async fn read_pages(
+        &self,
+        color: Color,
+        number: SeqNum,
+        record: &Record,
+        events: &mut Events,
+    ) -> Result<(), TurnError> {
+        let misses = |number, record: &Record| {
+            let engine = self.driver.engine();
+            let Some(member) = engine.current_member().filter(|member| member.has_pages()) else { return Vec::new() };
+            record.tags().iter().filter_map(|tag| member.is_last_of_tag(color, tag, number).err()).collect()
+        };
+        let mut waited = misses(number, record);
+        if !waited.is_empty() && events.ahead.is_empty() {
+            events.ahead.extend(std::iter::from_fn(|| events.subscription.next().now_or_never()).take(RECORDS_AHEAD));
+            for event in &events.ahead {
+                if let Some(Ok(Event::Record { number, record })) = event {
+                    misses(*number, record);
+                }
+            }
+        }
+        while waited.iter().any(|miss| !miss.is_over()) {
+            if !self.driver.wait_for_pages(&waited).await {
+                return Err(TurnError::failed("the pages of its tags cannot be read: see the server's log"));
+            }
+            // Others may have left the cache meanwhile.
+            waited.extend(misses(number, record));
+        }
+        Ok(())
+    }
+
     /// Whether a record is the last of a tag with a slot: conditional writers and retries read it. `None` if the
     /// member cannot tell now.
     fn pin_of(&self, color: Color, number: SeqNum, record: &Record) -> Option<Pin> {
@@ -252,7 +310,7 @@ impl Runner {
             |tag: &[u8]| tag == KAFKA_LEADER_TAG.as_bytes() || has_state && tag.starts_with(PRODUCER_PREFIX.as_bytes());
         let mut pin = Pin::Free;
         for tag in record.tags().iter().filter(|tag| !needs_only_slot(tag.as_bytes())) {
-            if engine.current_member()?.is_last_of_tag(color, tag, number)? {
+            if engine.current_member()?.is_last_of_tag(color, tag, number).ok()?? {
                 let expires = tag.as_bytes().starts_with(KEY_PREFIX.as_bytes());
                 pin = pin.max(if expires { Pin::Expiring } else { Pin::Lasting });
             }
