@@ -214,7 +214,7 @@ impl Appenders {
         let marks = append.marks();
         let slot = Slot { sender: Some(from), ..Slot::staging(append) };
         match tags.has_slots_for(color, &marks) {
-            Ok(true) => marks.condition.iter().for_each(|guard| tags.prefetch(color, guard)),
+            Ok(true) => tags.prefetch(color, &marks),
             Ok(false) => return Err(AppendRefusal::TagsFull),
             Err(_) => return Err(session.refuse(color, seq, AppendRefusal::Busy)),
         }

@@ -167,8 +167,9 @@ impl State {
             _ if self.tags.base().is_none() => {}
             Body::Assign(runs) => {
                 for run in runs {
-                    let all = run.each().filter_map(|(token, _)| marks_of(token));
-                    all.for_each(|marks| self.tags.load_all(run.color, marks, &mut misses));
+                    for marks in run.each().filter_map(|(token, _)| marks_of(token)) {
+                        self.tags.load_all(run.color, marks, &mut misses);
+                    }
                 }
             }
             Body::Note(Note::TrimTag { color, tag, .. }) => misses.extend(self.tags.load(*color, tag)),

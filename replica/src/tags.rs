@@ -242,10 +242,12 @@ impl Tags {
         misses.extend(own.chain(marks.condition.iter().flat_map(tags_of)).filter_map(|tag| self.load(color, tag)));
     }
 
-    /// Requests the pages that a guard needs, so that they arrive before its entry.
-    pub(crate) fn prefetch(&self, color: Color, guard: &Guard) {
-        if self.base().is_some() {
-            tags_of(guard).for_each(|tag| _ = self.last(color, tag));
+    /// Requests the pages that an append's guard needs, so that they arrive before its entry.
+    pub(crate) fn prefetch(&self, color: Color, marks: &Marks) {
+        if let (Some(guard), Some(_)) = (&marks.condition, self.base()) {
+            for tag in tags_of(guard) {
+                let _ = self.last(color, tag);
+            }
         }
     }
 
@@ -356,7 +358,10 @@ impl Tags {
                 Err(another) => miss = Some(another),
             }
         }
-        miss.filter(|_| new.len() <= free).map_or(Ok(new.len() <= free), Err)
+        match miss {
+            Some(miss) if new.len() <= free => Err(miss),
+            _ => Ok(new.len() <= free),
+        }
     }
 
     /// Makes a committed change.
@@ -477,7 +482,9 @@ impl Tags {
             let color = self.recent[of_color[0].0].color;
             let tags = of_color.iter().map(|(id, is_added)| (&self.recent[*id].tag.as_bytes()[..], *is_added));
             self.committed.count(color, tags);
-            self.changes.iter_mut().for_each(|changes| changes.recount(color));
+            if let Some(changes) = &mut self.changes {
+                changes.recount(color);
+            }
         }
         let appends = self.conditional_appends.remove(&lsn).unwrap_or_default();
         appends.into_iter().filter_map(|append| Some((append.at, append.hidden?))).collect()

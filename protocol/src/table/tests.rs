@@ -64,6 +64,8 @@ fn a_table_and_its_clones_behave_like_maps() {
         let value = is_set.then(|| vec![step as u8; len as usize]);
         let previous = if let Some(it) = &value { model.insert(key.clone(), it.clone()) } else { model.remove(&key) };
         assert_eq!(table.get(&key), previous.as_deref());
+        let above = [&key[..], &[0]].concat();
+        assert_eq!(table.ceiling(&above), model.range(above.clone()..).next().map(|(_, value)| &value[..]));
         assert_eq!(table.put(&key, value.as_deref(), <[u8]>::to_vec), previous);
         if step.is_multiple_of(5000) {
             clones.push((table.clone(), model.clone(), key));
@@ -121,4 +123,22 @@ fn a_block_that_a_search_would_misread_is_refused() {
     for bytes in unsorted.into_iter().chain([&b""[..], b"\x01\x01\0a", b"\0\x02\0a", b"\0\x01\0a\x02\x01\0b"]) {
         assert!(Block::from_bytes(bytes).is_none(), "{bytes:?}");
     }
+}
+
+#[test]
+fn garbage_is_freed_in_steps_and_spares_a_clone() {
+    let mut table = Table::<()>::default();
+    for at in 0..10_000_u64 {
+        table.insert(&at.to_be_bytes(), &[]);
+    }
+    let (mut garbage, mut steps) = (Garbage::default(), 0);
+    garbage.add(table.clone());
+    garbage.free(1);
+    assert!(garbage.is_empty() && entries(table.iter_from(&[])).count() == 10_000);
+    garbage.add(table);
+    while !garbage.is_empty() {
+        garbage.free(10);
+        steps += 1;
+    }
+    assert!(steps > 20, "{steps}");
 }

@@ -172,7 +172,9 @@ impl Journal {
         rewrite.passed_len += chunk.len();
         rewrite.stepped_len = rewrite.len + waiting;
         io.out.extend((!chunk.is_empty()).then(|| Output::Journal(JournalWrite::AppendToRewrite(chunk.into()))));
-        rewrite.pass.kept.drain(..).for_each(|(color, tag, last)| state.tags.lasts_mut().keep(color, &tag, last));
+        for (color, tag, last) in rewrite.pass.kept.drain(..) {
+            state.tags.lasts_mut().keep(color, &tag, last);
+        }
         if let Some(PageWriter { files, .. }) = &mut rewrite.pass.pages {
             planted_bug!(PagesAreNotAwaited => let store = JournalReady::default());
             is_last &= files.is_empty() && !store.is_writing_pages;

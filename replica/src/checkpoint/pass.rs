@@ -150,7 +150,9 @@ impl Pass {
             if is_complete {
                 pages.finish();
             }
-            pages.index.drain(..).for_each(|block| put_field(step.into, PAGE_INDEX, &[block.as_bytes()]));
+            for block in pages.index.drain(..) {
+                put_field(step.into, PAGE_INDEX, &[block.as_bytes()]);
+            }
         }
         (!is_complete).then_some(next)
     }

@@ -46,7 +46,7 @@ impl Merge {
     }
 
     fn next(&mut self) -> Result<Option<Merged>, Miss> {
-        if let Some(lasts) = self.lasts.as_mut().filter(|_| self.next_last.is_none()) {
+        if let (Some(lasts), None) = (&mut self.lasts, &self.next_last) {
             self.next_last = lasts.next_entry()?.and_then(|(key, last)| Some((split_key(key)?.1.to_vec(), last)));
             self.lasts.take_if(|_| self.next_last.is_none());
         }

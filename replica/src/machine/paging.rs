@@ -79,7 +79,9 @@ impl Replica {
             colors.append(&mut pages.on_read(page, result));
         }
         self.puller.unblock(&mut self.state, &mut self.io);
-        colors.into_iter().for_each(|color| self.wake(color));
+        for color in colors {
+            self.wake(color);
+        }
     }
 
     /// Requests, evicts and releases pages at the end of a step.
@@ -97,9 +99,13 @@ impl Replica {
             self.puller.unblock(&mut self.state, &mut self.io);
         }
         if resumes {
-            self.paging.bases.iter().for_each(|base| resumed.append(&mut base.pages().paused));
+            for base in &self.paging.bases {
+                resumed.append(&mut base.pages().paused);
+            }
         }
-        resumed.into_iter().for_each(|color| self.wake(color));
+        for color in resumed {
+            self.wake(color);
+        }
 
         let Paging { bases, reads, resume_at, retry_at } = &mut self.paging;
         let retries = retry_at.take_if(|at| *at <= now).is_some();

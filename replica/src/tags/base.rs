@@ -186,8 +186,8 @@ impl Pages {
 
     /// Ends all misses, since nothing reads this base any more. Returns the colors that have waited.
     pub(crate) fn take_waiting(&mut self) -> BTreeSet<Color> {
-        for page in self.waiting.keys() {
-            self.cache.get(page).into_iter().for_each(|slot| _ = slot.get_or_init(Block::default));
+        for slot in self.waiting.keys().filter_map(|page| self.cache.get(page)) {
+            slot.get_or_init(Block::default);
         }
         self.waiting.drain().flat_map(|(_, colors)| colors).chain(std::mem::take(&mut self.paused)).collect()
     }

@@ -2,19 +2,22 @@
 //!
 //! A key is a color's id in big-endian order, followed by the tag. So a color with one tag costs little more than that.
 
+mod scan;
+
 use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::journal::Page;
 use flexlog_protocol::limits::MAX_TAG_BYTES;
 use flexlog_protocol::quota::PRODUCER_PREFIX;
-use flexlog_protocol::table::{self, Block, Garbage, Rank};
+use flexlog_protocol::table::{Block, Garbage};
 use flexlog_protocol::transaction::HOLD_PREFIX;
-use flexlog_protocol::{Color, SeqNum, limit, visit};
+use flexlog_protocol::{Color, SeqNum, limit};
 use imbl::OrdSet;
 
-use super::base::{Base, Loaded, Miss, Pages};
-use super::numbers::{ByNumber, Numbers, number_of};
+use super::base::{Base, Miss, Pages};
+use super::numbers::{Numbers, number_of};
+pub(crate) use scan::Scan;
 
 /// The most last numbers of dropped colors that one step frees.
 pub(super) const FREED_PER_STEP: usize = 2048;
@@ -91,7 +94,9 @@ impl Delta {
         let id = color.0.to_be_bytes();
         let keys = self.numbers.0.iter_from(&id).within(&id).map_while(|key, _| Some(key.to_vec()));
         let keys = Vec::from_iter(keys.take(most));
-        keys.iter().for_each(|key| _ = self.numbers.0.remove(key));
+        for key in &keys {
+            self.numbers.0.remove(key);
+        }
         if keys.len() < most {
             self.dropped.remove(&color);
         }
@@ -149,7 +154,9 @@ impl Lasts {
     }
 
     pub(super) fn drop_color(&mut self, color: Color) {
-        self.next.iter_mut().for_each(|next| next.drop_color(color, true));
+        if let Some(next) = &mut self.next {
+            next.drop_color(color, true);
+        }
         self.delta.drop_color(color, self.base.is_some());
     }
 
@@ -170,7 +177,9 @@ impl Lasts {
 
     /// Keeps a current entry that the new base lacks.
     pub(crate) fn keep(&mut self, color: Color, tag: &[u8], last: SeqNum) {
-        self.next.iter_mut().for_each(|next| _ = with_key(color, tag, |key| next.put(color, key, Some(last), true)));
+        if let Some(next) = &mut self.next {
+            with_key(color, tag, |key| next.put(color, key, Some(last), true));
+        }
     }
 
     /// Changes to the new base, which has all other entries as of some time since it was begun, or abandons it.
@@ -198,27 +207,12 @@ impl Lasts {
 
     /// All entries from a key on.
     pub(crate) fn scan_all(&self, from: &[u8]) -> Scan {
-        self.scan(None, from, SeqNum::MAX)
+        Scan::new(self, None, from, SeqNum::MAX)
     }
 
     /// All entries of a color.
     pub(crate) fn scan_color(&self, color: Color) -> Scan {
-        self.scan(Some(color), &color.0.to_be_bytes(), SeqNum::MAX)
-    }
-
-    fn scan(&self, color: Option<Color>, from: &[u8], upto: SeqNum) -> Scan {
-        let counts = |ignored| color.is_none_or(|color| !has(ignored, color));
-        let prefix = color.map(|color| color.0.to_be_bytes());
-        let newer = counts(&self.delta.dropped).then(|| self.delta.numbers.scan(from, upto));
-        let base = self.base.clone().filter(|_| counts(&self.delta.masked));
-        Scan {
-            delta: self.delta.clone(),
-            color,
-            upto,
-            newer: newer.map(|scan| if let Some(prefix) = &prefix { scan.within(prefix) } else { scan }),
-            older: base.map(|base| Older { base, page: None, from: from.to_vec() }),
-            heads: Default::default(),
-        }
+        Scan::new(self, Some(color), &color.0.to_be_bytes(), SeqNum::MAX)
     }
 
     /// The tags of a color from `from` on whose last numbers are at most `upto`, ascending. After a [`Miss`], another
@@ -230,7 +224,7 @@ impl Lasts {
         upto: SeqNum,
     ) -> impl Iterator<Item = Result<(Vec<u8>, SeqNum), Miss>> + use<'_> {
         let upto = upto.min(SeqNum::from_raw(u64::MAX - 1));
-        let (mut scan, mut skipped) = (self.scan(Some(color), &[&color.0.to_be_bytes(), from].concat(), upto), 0);
+        let (mut scan, mut skipped) = (Scan::new(self, Some(color), &[&color.0.to_be_bytes(), from].concat(), upto), 0);
         std::iter::from_fn(move || {
             while skipped < MAX_SKIPPED_PAGES {
                 match scan.next_entry().transpose()? {
@@ -248,126 +242,5 @@ impl Lasts {
         let (key, counts) = ([&color.0.to_be_bytes(), prefix].concat(), !has(&self.delta.dropped, color));
         let scan = self.delta.numbers.0.iter_from(&key).within(&key);
         scan.map_while(move |key, last| counts.then(|| (key[ID..].to_vec(), number_of(last))))
-    }
-}
-
-/// A key, and its last number if it has one.
-type Entry<'a> = (&'a [u8], Option<SeqNum>);
-
-/// The next entry of the delta or of the base.
-#[derive(Debug, Default)]
-struct Head {
-    key: Vec<u8>,
-    last: Option<SeqNum>,
-    is_unread: bool,
-}
-
-/// A position in a base.
-#[derive(Debug)]
-struct Older {
-    base: Arc<Base>,
-    /// The current page, and the offset of its next entry.
-    page: Option<(Loaded, usize)>,
-    /// Where the next page is sought.
-    from: Vec<u8>,
-}
-
-/// A pass over the last numbers as they were when it began. It can continue after a [`Miss`].
-#[derive(Debug)]
-pub(crate) struct Scan {
-    delta: Delta,
-    color: Option<Color>,
-    upto: SeqNum,
-    /// Each is `None` after its end.
-    newer: Option<table::Scan<ByNumber>>,
-    older: Option<Older>,
-    heads: [Head; 2],
-}
-
-impl Scan {
-    /// The next entry. Those without a last number let the caller bound its work.
-    pub(crate) fn next_entry(&mut self) -> Result<Option<Entry<'_>>, Miss> {
-        if !self.heads[0].is_unread {
-            self.advance_newer();
-        }
-        if !self.heads[1].is_unread {
-            self.advance_older()?;
-        }
-        let [newer, older] = &mut self.heads;
-        let head = match (newer.is_unread, older.is_unread) {
-            (false, false) => return Ok(None),
-            (true, false) => newer,
-            (false, true) => older,
-            (true, true) => match newer.key.cmp(&older.key) {
-                std::cmp::Ordering::Greater => older,
-                order => {
-                    older.is_unread = order.is_lt();
-                    newer
-                }
-            },
-        };
-        head.is_unread = false;
-        Ok(Some((&head.key, head.last)))
-    }
-
-    fn advance_newer(&mut self) {
-        let Some((key, value)) = self.newer.as_mut().and_then(table::Scan::next_entry) else {
-            return self.newer = None;
-        };
-        let head = &mut self.heads[0];
-        key.clone_into(&mut head.key);
-        head.last = last_of(value).filter(|_| split_key(key).is_some_and(|(of, _)| !has(&self.delta.dropped, of)));
-        head.is_unread = true;
-    }
-
-    fn advance_older(&mut self) -> Result<(), Miss> {
-        let (head, delta, upto) = (&mut self.heads[1], &self.delta, self.upto);
-        let is_within = |key: &[u8]| self.color.is_none_or(|color| key.starts_with(&color.0.to_be_bytes()));
-        let is_current = |key: &[u8]| split_key(key).is_some_and(|(color, _)| delta.get(color, key).is_none());
-        while let Some(Older { base, page, from }) = &mut self.older {
-            if let Some((loaded, at)) = page
-                && let Some(block) = loaded.block()
-                && let Some(value) = block.step(at, &mut head.key)
-            {
-                visit!(1);
-                let last = number_of(&block.as_bytes()[value]);
-                if !is_within(&head.key) {
-                    break;
-                }
-                // A scan of all numbers meets the delta's entry for the same key.
-                if upto == SeqNum::MAX {
-                    head.last = split_key(&head.key).filter(|(color, _)| !has(&delta.masked, *color)).map(|_| last);
-                } else if last <= upto && is_current(&head.key) {
-                    head.last = Some(last);
-                } else {
-                    continue;
-                }
-                head.is_unread = true;
-                return Ok(());
-            }
-            *page = None;
-            let next = if is_within(from) { base.pages().next(from, upto, self.color)? } else { None };
-            let Some(loaded) = next else { break };
-            let Some(block) = loaded.block() else { break };
-            let mut lowest = u64::MAX;
-            if upto < SeqNum::MAX {
-                block.for_each(|key, value| {
-                    let rank = ByNumber::rank(value);
-                    if rank < lowest && lowest > upto.to_raw() && (rank > upto.to_raw() || is_current(key)) {
-                        lowest = rank;
-                    }
-                });
-            }
-            let at = block.offset_of(from);
-            head.key = std::mem::replace(from, [&loaded.last_key[..], &[0]].concat());
-            if lowest > upto.to_raw() {
-                base.pages().raise(&loaded, lowest);
-                *head = Head { key: loaded.last_key, last: None, is_unread: true };
-                return Ok(());
-            }
-            *page = Some((loaded, at));
-        }
-        self.older = None;
-        Ok(())
     }
 }

@@ -140,7 +140,9 @@ impl Catalog {
         runs.sort_by_key(|(color, _)| *color);
         let colors = runs.chunk_by(|one, next| one.0 == next.0).map(|runs| {
             let mut layers = Vec::new();
-            runs.iter().for_each(|(_, run)| insert(&mut layers, *run));
+            for (_, run) in runs {
+                insert(&mut layers, *run);
+            }
             (runs[0].0, layers)
         });
         Self { files, layers: Layers::new(colors) }

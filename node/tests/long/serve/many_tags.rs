@@ -4,6 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use flexlog_client::{AppendError, Compaction, Log, Record, SeqNum, Tag};
+use flexlog_protocol::ShardId;
+use flexlog_replica::Replica;
+use flexlog_storage_pm::inspect;
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::turn;
 use flexlog_testkit::wait::{PATIENCE, eventually};
@@ -68,6 +71,9 @@ fn tags_in_pages_survive_kills_a_wipe_damage_and_a_restore() {
     runtime.block_on(check_conditions(&log, &numbers, 0));
 
     nodes.all().for_each(|node| nodes.kill(node));
+    // `flexlog metadata forward` reads a stopped replica in this way.
+    let (store, recovered) = inspect::recover(&nodes.stores(0)[0], None).unwrap();
+    assert_eq!(Replica::restore(store.replica, ShardId(1), recovered).unwrap().0.tag_slots(), TAGS);
     nodes.all().for_each(|node| nodes.restart(node));
     nodes.wait_until_settled();
     runtime.block_on(check_conditions(&log, &numbers, 1));

@@ -23,6 +23,7 @@ struct Member {
     files: BTreeMap<u64, Bytes>,
     pages_read: usize,
     merges_late: bool,
+    is_full: bool,
 }
 
 fn tag(name: u64) -> Tag {
@@ -118,7 +119,11 @@ impl Member {
 
     /// Takes a step of a rewrite. Returns whether it was the last.
     fn rewrite(&mut self) -> bool {
-        let store = JournalReady { unused_file: self.files.keys().last().map_or(0, |id| id + 1), ..Default::default() };
+        let store = JournalReady {
+            unused_file: self.files.keys().last().map_or(0, |id| id + 1),
+            is_full: self.is_full,
+            ..Default::default()
+        };
         let is_last = self.journal.advance_rewrite(store, &mut self.state, &mut self.io);
         for output in &self.io.out {
             if let Output::Journal(JournalWrite::AddPageFile(id, bytes)) = output {
@@ -310,7 +315,8 @@ proptest! {
                 8..16 => member.append(color, name),
                 16..19 => member.work(),
                 19..21 => _ = member.rewrite(),
-                21 => member.journal.allow_colors(),
+                21 => {
+ member.journal.allow_colors(); member.is_full = name == 0; }
                 22..24 => {
                     known = member.send_to(Some(&known), |_| {}).0.state;
                     prop_assert_eq!(member.contents(&known), member.contents(&member.state));

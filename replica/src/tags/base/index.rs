@@ -49,7 +49,11 @@ fn bits(hash: u32, len: usize) -> impl Iterator<Item = usize> {
 pub(super) fn filter_of(hashes: &[u32]) -> Vec<u8> {
     let len = (hashes.len() * BITS_PER_KEY).div_ceil(8);
     let mut filter = vec![0; len];
-    hashes.iter().flat_map(|hash| bits(*hash, len)).for_each(|bit| filter[bit / 8] |= 1 << (bit % 8));
+    for hash in hashes {
+        for bit in bits(*hash, len) {
+            filter[bit / 8] |= 1 << (bit % 8);
+        }
+    }
     filter
 }
 
