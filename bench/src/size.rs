@@ -222,7 +222,8 @@ async fn of_nodes(args: &SizeArgs, program: Option<&Path>, limit: Duration) -> O
         }
     }
     if let Some((seconds, row)) = args.light_use.zip(rows.last_mut()) {
-        row.extend(idle::light_use(&nodes, count.get(), &args.tmpfs, Duration::from_secs(seconds)).await?);
+        let used = idle::light_use(&nodes, count.get(), &args.tmpfs, Duration::from_secs(seconds)).await;
+        row.extend(used.map_err(|error| format!("light use has failed: {error}. The figures before it: {row:?}"))?);
     }
     let delete = async |(): &mut (), nth| delete(&client, nth).await;
     let deleted = in_flight([(); IN_FLIGHT], (&Cell::new(0), count.get().min(DELETED)), limit, delete).await?;
