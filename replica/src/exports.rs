@@ -336,10 +336,11 @@ impl Snapshot {
     fn read_image(&mut self, caller: Caller, offset: u64, io: &mut Io) {
         match self.image.read(offset) {
             ImageRead::Bytes(bytes) => io.answer(caller.0, Answer::Aux { id: caller.1, value: Some(bytes) }),
-            ImageRead::Later if !self.tags.lasts.base().is_some_and(|base| base.pages().is_damaged()) => {
-                self.waiting = Some((caller, offset, io.now.after(STEP_PAUSE_MICROS)));
+            ImageRead::Later if let Some(why) = self.tags.lasts.base().and_then(|base| base.pages().damage()) => {
+                io.fail(caller, Failure::Unreadable(format!("a page of tags is damaged: {why}. See `flexlog status`")));
             }
-            ImageRead::Later | ImageRead::Gone => io.fail(caller, snapshot_expired(io)),
+            ImageRead::Later => self.waiting = Some((caller, offset, io.now.after(STEP_PAUSE_MICROS))),
+            ImageRead::Gone => io.fail(caller, snapshot_expired(io)),
         }
     }
 

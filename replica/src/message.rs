@@ -330,7 +330,9 @@ pub enum Output {
 
 /// The reason why a member cannot start from its store's contents.
 #[derive(Debug, thiserror::Error)]
-#[error("the store does not hold a replica's state: {0}. It may be of another version; restore it from another member")]
+#[error(
+    "the store does not hold a replica's state: {0}. It is damaged, or of another version: replace the replica, or restore a backup"
+)]
 pub struct RestoreError(pub(crate) String);
 
 /// A member's positions and counters.

@@ -84,6 +84,9 @@ struct ConditionalAppend {
     hidden: Option<Hidden>,
 }
 
+/// What to do about a damaged page that no copy has replaced.
+pub(crate) const PAGE_ADVICE: &str = "Replace the replica. If it is its shard's only one, save its records with `flexlog \
+     inspect --records`, then run `flexlog cluster give-up` and restore a backup";
 /// The maximum number of tags in one listing.
 const MAX_LISTED_TAGS: usize = 4096;
 /// The most recent tags that stay unmerged after a step. A checkpoint merges all at once.
@@ -107,6 +110,12 @@ pub(crate) struct Misses {
 }
 
 impl Misses {
+    /// The error of a page that it waits for, and that is damaged.
+    pub(crate) fn damage(&self, tags: &Tags) -> Option<String> {
+        let pages = tags.base()?.pages();
+        pages.is_damaged().then(|| pages.damage_of(&self.all[self.over..]))?
+    }
+
     /// Whether `look` has no misses. It is not called while an earlier one lasts.
     pub(crate) fn are_none(&mut self, look: impl FnOnce() -> Vec<Miss>) -> bool {
         self.over += self.all[self.over..].iter().take_while(|miss| miss.is_over()).count();

@@ -326,7 +326,7 @@ fn is_damaged(folder: &dyn Folder, file: JournalFile) -> bool {
         Err(Refusal::Io { source, .. }) if lacks_descriptor(&source) => false,
         Err(_) => {
             let (folder, name) = (folder.describe(), name_of(file.id));
-            warn!(folder, name, "a file of the tag journal is damaged, and is written again; check the disk");
+            warn!(folder, name, "a file of the tag journal is damaged, which starts a rewrite; check the disk");
             true
         }
     }

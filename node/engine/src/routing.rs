@@ -120,12 +120,7 @@ impl<S: LogStore> Engine<S> {
                     self.reads.extend(reader.map(|reader| crate::SlowRead::of_pages(index, reader, pages)));
                 }
                 Output::PageDamaged(why) => {
-                    self.members[index].damaged += 1;
-                    tracing::error!(
-                        replica = %from, why,
-                        "a page of tags is damaged. The replica copies them from another one at the shard's next write; \
-                         without another one, restore a backup"
-                    );
+                    tracing::error!(replica = %from, why, "a page of tags is damaged: see `flexlog status`");
                 }
                 Output::Fetch(fetch) => self.fetch(index, fetch),
                 Output::Scan(fetch) => self.scan(index, fetch),

@@ -21,7 +21,7 @@ use crate::message::{CopyPurpose, Persist};
 use crate::session::{Slot, SlotState};
 use crate::session_table::SessionTable;
 use crate::state::{Origin, State, runs_of};
-use crate::tags::Misses;
+use crate::tags::{Misses, PAGE_ADVICE};
 
 /// Microseconds after which a pull or its answer is presumed lost, and the next member is asked.
 const RETRY_MICROS: u64 = 200_000;
@@ -32,7 +32,7 @@ const MAX_REPLAYED: usize = 1024;
 /// How long an entry waits for appends that are probably on their way from their client, in microseconds.
 const GRACE_MICROS: u64 = 1_000;
 /// How long a member with a damaged page accepts no entries, in microseconds. Its leader then drops it, and it copies
-/// all tags from another member. If that does not happen, only entries that need the page wait any longer.
+/// all tags from another member. If that does not happen, it continues, and stops at an entry that needs the page.
 const ABSTAIN_MICROS: u64 = 5_000_000;
 
 /// Holds back the leader's entries until the appends that they number have been fetched from a peer.
@@ -266,6 +266,9 @@ impl Puller {
         }
         if !self.misses.are_none(|| state.load_tags(entry, &[])) {
             mark!("an entry waits for a page of tags");
+            if let Some(why) = self.misses.damage(&state.tags) {
+                io.stop(format!("an append needs a page of tags that is damaged: {why}. {PAGE_ADVICE}"));
+            }
             return false;
         }
         let verdict = self.verifier.judge(entry, state, io);

@@ -8,7 +8,7 @@ use flexlog_protocol::{Color, Time, mark};
 
 use super::Replica;
 use crate::message::RestoreError;
-use crate::tags::{Base, PAGES_PER_READ};
+use crate::tags::{Base, PAGE_ADVICE, PAGES_PER_READ};
 use crate::{Output, STEP_PAUSE_MICROS};
 
 /// The most reads of pages at once.
@@ -61,6 +61,17 @@ impl Replica {
     #[must_use]
     pub fn has_pages(&self) -> bool {
         self.state.tags.base().is_some()
+    }
+
+    /// A warning, while a page is known to be damaged.
+    #[must_use]
+    pub fn page_warning(&self) -> Option<String> {
+        let why = self.state.tags.base()?.pages().damage()?;
+        Some(format!(
+            "a page of the tags of replica {} is damaged: {why}. It tries to copy them from another replica at the \
+             shard's next write. If this warning stays: {PAGE_ADVICE}",
+            self.io.id
+        ))
     }
 
     pub(super) fn on_pages(&mut self, read: ReadPages) {

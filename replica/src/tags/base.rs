@@ -6,7 +6,7 @@
 mod index;
 mod writer;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -32,13 +32,13 @@ type Slot = Arc<OnceLock<Block>>;
 /// The answer needs a page that is being read, or a scan has done enough for one step. Ask again in a later step. The
 /// page stays in memory for as long as this value exists.
 #[derive(Clone, Debug, Default)]
-pub struct Miss(Option<Slot>);
+pub struct Miss(Option<(Page, Slot)>);
 
 impl Miss {
     /// Whether its page has arrived.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.0.as_ref().is_none_or(|slot| slot.get().is_some())
+        self.0.as_ref().is_none_or(|(_, slot)| slot.get().is_some())
     }
 }
 
@@ -76,9 +76,9 @@ pub(crate) struct Pages {
     waiting: FxHashMap<Page, BTreeSet<Color>>,
     /// The colors whose scans have paused.
     pub(crate) paused: BTreeSet<Color>,
-    /// The pages whose last read failed, and the damaged ones among them.
+    /// The pages whose last read failed, and the damaged ones among them with their errors.
     pub(crate) failed: Vec<Page>,
-    damaged: BTreeSet<Page>,
+    damaged: BTreeMap<Page, String>,
 }
 
 impl Base {
@@ -110,6 +110,16 @@ impl Pages {
         !self.damaged.is_empty()
     }
 
+    /// The error of a damaged page, if there is one.
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.damaged.values().next().cloned()
+    }
+
+    /// The same among the pages of these misses.
+    pub(super) fn damage_of(&self, misses: &[Miss]) -> Option<String> {
+        misses.iter().find_map(|miss| self.damaged.get(&miss.0.as_ref()?.0)).cloned()
+    }
+
     fn slot(&mut self, page: Page) -> &Slot {
         self.cache.entry(page).or_insert_with(|| {
             self.cached_bytes += usize::from(page.len) + PAGE_OVERHEAD;
@@ -122,7 +132,7 @@ impl Pages {
     pub(super) fn miss(&mut self, page: Page, color: Option<Color>) -> Miss {
         mark!("a page of tags is not in memory");
         self.waiting.entry(page).or_default().extend(color);
-        Miss(Some(Arc::clone(self.slot(page))))
+        Miss(Some((page, Arc::clone(self.slot(page)))))
     }
 
     pub(super) fn pause(&mut self, color: Color) -> Miss {
@@ -176,9 +186,9 @@ impl Pages {
                 }
                 self.waiting.remove(&page).unwrap_or_default()
             }
-            Err(PageError { is_damage, .. }) => {
+            Err(PageError { is_damage, why }) => {
                 self.failed.push(page);
-                self.damaged.extend(is_damage.then_some(page));
+                self.damaged.extend(is_damage.then_some((page, why)));
                 BTreeSet::new()
             }
         }

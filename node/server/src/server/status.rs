@@ -160,6 +160,7 @@ impl StatusReporter {
                 .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings(self.mode.is_node())))
                 .chain(transfers.iter().filter(|it| holds_root && !is_reserved(it)).map(transfer_warning))
                 .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))
+                .chain(engine.replicas().filter_map(flexlog_replica::Replica::page_warning))
                 .chain(engine.archive_warnings())
                 .chain(self.orphans.warning())
                 .chain(engine.location_warnings())

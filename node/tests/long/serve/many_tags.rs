@@ -40,6 +40,14 @@ fn page_files(nodes: &Nodes, node: usize) -> Vec<PathBuf> {
     files.map(|file| file.unwrap().path()).filter(|path| path.extension().is_some_and(|it| it == "pages")).collect()
 }
 
+fn damage_pages(nodes: &Nodes, node: usize) -> Vec<PathBuf> {
+    let files = page_files(nodes, node);
+    for path in &files {
+        std::fs::write(path, vec![7; std::fs::metadata(path).unwrap().len() as usize]).unwrap();
+    }
+    files
+}
+
 /// Starts three nodes, and waits until `log` has filled their page files.
 fn with_pages(runtime: &Runtime, record: impl Fn(usize) -> Record) -> (Nodes, Log, Vec<SeqNum>) {
     let nodes = Plan::new(3).start(&["--shards", "1"]);
@@ -84,10 +92,7 @@ fn tags_in_pages_survive_kills_a_wipe_damage_and_a_restore() {
     nodes.wait_until("the new replica has pages", || !nodes.stores(2).is_empty() && !page_files(&nodes, 2).is_empty());
     nodes.wait_until_settled();
 
-    let damaged = page_files(&nodes, 2);
-    for path in &damaged {
-        std::fs::write(path, vec![7; std::fs::metadata(path).unwrap().len() as usize]).unwrap();
-    }
+    let damaged = damage_pages(&nodes, 2);
     runtime.block_on(check_conditions(&log, &numbers, 2));
     nodes.wait_for_log(2, "a page of tags is damaged");
     nodes.wait_until("its pages are replaced", || damaged.iter().all(|path| !path.exists()));
@@ -103,6 +108,24 @@ fn tags_in_pages_survive_kills_a_wipe_damage_and_a_restore() {
     runtime.block_on(async {
         check_conditions(&new.client(PATIENCE).await.color("keys").await.unwrap(), &numbers, 4).await
     });
+}
+
+#[test]
+fn a_replica_with_damaged_pages_that_cannot_be_dropped_is_replaced() {
+    let (_turn, runtime) = (turn(), Runtime::new().unwrap());
+    let (nodes, log, numbers) = with_pages(&runtime, tagged);
+    damage_pages(&nodes, 1);
+    damage_pages(&nodes, 2);
+    for nth in (0..TAGS).step_by(TAGS / 10) {
+        let is_refused = async || {
+            let outcome = log.tag(tag(nth)).append_after(None, "twice").await;
+            assert!(outcome.is_err());
+            matches!(outcome, Err(AppendError::ConditionFailed { last, .. }) if last == Some(numbers[nth]))
+        };
+        runtime.block_on(eventually("the shard evaluates the condition", is_refused));
+    }
+    nodes.wait_until_settled();
+    runtime.block_on(check_conditions(&log, &numbers, 1));
 }
 
 #[test]
