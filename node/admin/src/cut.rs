@@ -105,7 +105,8 @@ impl Cut {
             shards.retain(|shard| !gaps.shards.contains(shard));
         }
         let snapshot = Snapshot::take(cluster, &Vec::from_iter(shards.iter().copied()), Scope::All, true).await?;
-        let after = list(cluster, names).await?;
+        // Listing a million colors can take a minute.
+        let after = snapshot.keep_during(list(cluster, names)).await?;
 
         let changed = |name: &str| Error::Late(format!("'{name}' was moved or created during the cut: try again"));
         let known: BTreeSet<Color> = before.iter().chain(&after).map(|info| info.color).collect();

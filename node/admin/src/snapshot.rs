@@ -4,6 +4,7 @@
 //! valid, since a number always identifies the same record.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_client::Failure;
@@ -20,6 +21,8 @@ use uuid::Uuid;
 use crate::ranges::Ranges;
 use crate::{Cluster, Error};
 
+/// A snapshot also ends with its connection, which the client closes after an idle minute.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Larger images are decoded on another thread.
 const INLINE_BYTES: usize = 256 << 10;
 
@@ -87,14 +90,23 @@ impl Snapshot {
         }
     }
 
-    /// Keeps the snapshot from expiring, which it does after a minute without a read.
-    ///
-    /// # Errors
-    /// A member has released it, or does not answer.
-    pub async fn keep_alive(&self) -> Result<(), Error> {
+    /// Runs `work`, and keeps the snapshot from expiring meanwhile.
+    pub(crate) async fn keep_during<T>(&self, work: impl Future<Output = T>) -> T {
         let touch =
             |shard: &ShardId| self.cluster.client().ask_shard(*shard, Ask::Image { id: self.id, offset: u64::MAX });
-        Ok(try_join_all(self.images.keys().map(touch)).await.map(drop)?)
+        let keep_alive = async {
+            loop {
+                tokio::time::sleep(KEEP_ALIVE).await;
+                if let Err(error) = try_join_all(self.images.keys().map(touch)).await {
+                    // Not fatal: a read that still needs the snapshot fails by itself, and an upload must finish.
+                    tracing::warn!(%error, "a replica may have released the cut");
+                }
+            }
+        };
+        tokio::select! {
+            done = work => done,
+            never = keep_alive => never,
+        }
     }
 
     /// Each shard's image.

@@ -142,17 +142,7 @@ fn open(address: &str) -> Result<Repository, Stop> {
 
 /// Runs `flexlog backup`.
 pub fn run(args: BackupArgs) -> Running {
-    with_own_io_thread(|| backup_command(args))
-}
-
-/// Runs a command whose client has a thread of its own. Encoding the list of a million colors takes seconds. A client
-/// that is stalled for so long takes its nodes for dead, and a snapshot ends with its connection.
-fn with_own_io_thread<F: Future<Output = Result<(), Stop>>>(command: impl FnOnce() -> F + Send + 'static) -> Running {
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        runtime.block_on(command())
-    };
-    Box::pin(async { tokio::task::spawn_blocking(run).await? })
+    Box::pin(backup_command(args))
 }
 
 async fn backup_command(args: BackupArgs) -> Result<(), Stop> {
@@ -192,7 +182,7 @@ fn describe_lack(Taken { summary, omitted, lost_records, .. }: &Taken) -> Option
 
 /// Runs `flexlog restore`.
 pub fn run_restore(args: RestoreArgs) -> Running {
-    with_own_io_thread(|| restore_command(args))
+    Box::pin(restore_command(args))
 }
 
 async fn restore_command(args: RestoreArgs) -> Result<(), Stop> {
@@ -308,19 +298,4 @@ async fn keep(store: &Repository, owner: Option<ClusterId>, newest: NonZeroUsize
     let (stay, went) = (count(kept.len(), "backup"), dropped.len());
     let text = format!("kept {stay}, dropped {went}, freed {}", count(freed_bytes, "byte"));
     common.output().result(&json!({ "kept": kept, "dropped": dropped, "freed_bytes": freed_bytes }), [text])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_command_that_blocks_does_not_stall_its_client() {
-        let command = async || {
-            let (sender, receiver) = std::sync::mpsc::channel();
-            tokio::spawn(async move { sender.send(()) });
-            Ok(receiver.recv_timeout(Duration::from_secs(60))?)
-        };
-        crate::block_on(with_own_io_thread(command)).unwrap();
-    }
 }

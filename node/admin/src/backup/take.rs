@@ -30,8 +30,6 @@ const CHUNK_BYTES: usize = 1 << 20;
 const READERS: usize = 8;
 /// The most requests for labels in flight.
 const LABEL_READERS: usize = 64;
-/// A snapshot also ends with its connection, which the client closes after an idle minute.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// A finished backup.
 #[derive(Clone, Debug)]
@@ -217,19 +215,7 @@ impl Run<'_> {
             let lost = lost::find(self.cluster, self.base, &cut, &gaps).await?;
             self.copy(&cut).await.map(|()| lost)
         };
-        let keep_alive = async {
-            loop {
-                sleep(KEEP_ALIVE).await;
-                if let Err(error) = cut.snapshot.keep_alive().await {
-                    // Not fatal: a read that still needs the snapshot fails by itself, and an upload must finish.
-                    tracing::warn!(%error, "a replica may have released the cut");
-                }
-            }
-        };
-        let outcome = tokio::select! {
-            outcome = copy => outcome,
-            never = keep_alive => never,
-        };
+        let outcome = cut.snapshot.keep_during(copy).await;
         if outcome.as_ref().is_err_and(Error::is_transient) {
             self.leave_out_unreadable(&cut).await;
         }
