@@ -260,7 +260,10 @@ fn idle_tags_leave_the_memory_and_cost_one_read_each() {
             member.work();
         }
         assert!(member.pages_read < count as usize / 50, "a new tag needs no read: {}", member.pages_read);
-        while !member.rewrite() {}
+        // The first may have begun before the last appends.
+        for _ in 0..2 {
+            while !member.rewrite() {}
+        }
         let stored = member.checkpoint();
         assert!(stored.len() < 3 * count as usize, "a start reads {} bytes", stored.len());
         (member.journal, member.state) = Journal::recover(member.state.log.commit(), &stored).unwrap();

@@ -85,6 +85,10 @@ fn many_colors_are_idle(play: &mut Play<'_>) -> Checked {
     let colors = Vec::from_iter((1..=IDLE_COLORS).filter_map(|serial| Color::new(Position(0), false, serial)));
     colors.chunks(50).try_for_each(|some| play.appends_to(some))?;
     play.world.kind.eagerness = 0;
+    // The first rewrite of each journal takes a step for every few bytes, and must end.
+    for _ in 0..400 {
+        play.world.wait(5_000)?;
+    }
     play.appends()?;
 
     play.world.max_visits = Some(MAX_VISITS);
