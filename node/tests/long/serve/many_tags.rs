@@ -102,7 +102,7 @@ fn tags_in_pages_survive_kills_a_wipe_damage_and_a_restore() {
 
     let backup = nodes.scratch().join("backup");
     nodes.run(&["backup", backup.to_str().unwrap()]);
-    drop(nodes);
+    nodes.all().for_each(|node| nodes.kill(node));
     let new = Plan::new(3).start(&["--shards", "1"]);
     new.run(&["restore", backup.to_str().unwrap()]);
     runtime.block_on(async {
