@@ -28,6 +28,8 @@ use crate::tags::PageWriter;
 
 /// The length of the changes that stay in memory, in chunks. A learner's checkpoint may have to hold them all.
 const RECENT_CHUNKS: usize = 6;
+/// Listing an idle color in a checkpoint takes about as long as encoding this many bytes of tags.
+const COLOR_WEIGHT: usize = 256;
 /// What one step of a rewrite encodes, unless more has changed since the previous one.
 const STEP_BYTES: usize = 64 << 10;
 /// The length from which the last numbers go into pages, and that of a page file, in chunks.
@@ -144,6 +146,7 @@ impl Journal {
         self.rewrite.is_some()
             || match &self.written {
                 // Without a journal, each checkpoint encodes them one by one.
+                None if self.may_have_colors && state.colors.states().idle().len() > chunk_bytes / COLOR_WEIGHT => true,
                 None => live.max(live_bytes(state, false)) > chunk_bytes,
                 Some(_) if self.may_have_colors && !self.has_colors() => true,
                 Some(written) if let Some(base) = state.tags.base() => {
