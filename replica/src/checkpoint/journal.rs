@@ -35,7 +35,8 @@ const STEP_BYTES: usize = 64 << 10;
 /// The length from which the last numbers go into pages, and that of a page file, in chunks.
 const UNPAGED_CHUNKS: usize = 8;
 const FILE_CHUNKS: usize = 4;
-/// Pages are rewritten when the changes have this share of their length. Below `SMALL_DELTA_CHUNKS`, half is allowed.
+/// A rewrite is due when the changes exceed the pages' length divided by this. Changes of up to `SMALL_DELTA_CHUNKS`
+/// may reach half of that length.
 const PAGES_PER_DELTA: usize = 16;
 const SMALL_DELTA_CHUNKS: usize = 32;
 /// The most pages that return to the memory, so that a rewrite can end on a full disk.
@@ -77,7 +78,7 @@ struct Recent {
 struct Rewrite {
     pass: Pass,
     len: usize,
-    /// The part of that which its pass has encoded.
+    /// The part of `len` that is table entries, and not changes that came during the rewrite.
     passed_len: usize,
     /// The same as `len` after its last step, with the changes that waited then.
     stepped_len: usize,

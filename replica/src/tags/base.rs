@@ -115,7 +115,7 @@ impl Pages {
         self.damaged.values().next().cloned()
     }
 
-    /// The same among the pages of these misses.
+    /// The error of a damaged page that one of these misses waits for.
     pub(super) fn damage_of(&self, misses: &[Miss]) -> Option<String> {
         misses.iter().find_map(|miss| self.damaged.get(&miss.0.as_ref()?.0)).cloned()
     }

@@ -34,7 +34,7 @@ pub(super) struct Recent {
     ids: FxHashMap<Color, FxHashMap<Bytes, Id>>,
     slots: Vec<Known>,
     free: Vec<Id>,
-    /// Those that are unmerged or have no undo records, and perhaps others. The oldest is first.
+    /// The tags to merge and evict, the oldest first. It has every tag that is unmerged or has no undo records.
     queue: VecDeque<Id>,
 }
 

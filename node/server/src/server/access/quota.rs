@@ -105,7 +105,7 @@ impl Rights {
             return true;
         }
         let color = append.color();
-        // A tag that passes the filter of its page is nearly always in it. Where that matters, the page has been read.
+        // A tag whose page is not in memory counts as known. In a crowded shard, `prepare_tags` has read the page.
         let mut new: Vec<_> = tags.filter(|tag| member.is_new_tag(color, tag).is_ok_and(|is_new| is_new)).collect();
         new.sort_unstable();
         new.dedup();
