@@ -10,6 +10,7 @@ use crate::sessions::Snapshot::{Appending, Opening, Quiet};
 use crate::sessions::{self, Sessions, Snapshot};
 use crate::shard::{self, Shard};
 use crate::staging::{self, Staging};
+use crate::time::{self, Time};
 use crate::tree::{self, Tree};
 
 /// A model with its bounds.
@@ -26,6 +27,7 @@ enum Bounds {
     Staging(staging::Bounds),
     Tree(tree::Bounds),
     Sessions(sessions::Bounds),
+    Time(time::Bounds),
 }
 
 impl Case {
@@ -37,6 +39,7 @@ impl Case {
             Bounds::Staging(bounds) => explore(self, Staging { bounds, fault: self.fault }, threads, until),
             Bounds::Tree(bounds) => explore(self, Tree { bounds, fault: self.fault }, threads, until),
             Bounds::Sessions(bounds) => explore(self, Sessions { bounds, fault: self.fault }, threads, until),
+            Bounds::Time(bounds) => explore(self, Time { bounds, fault: self.fault }, threads, until),
         }
     }
 
@@ -54,6 +57,7 @@ impl Case {
             Bounds::Staging(bounds) => ("staging", bounds.to_string()),
             Bounds::Tree(bounds) => (bounds.name(), bounds.to_string()),
             Bounds::Sessions(bounds) => ("sessions", bounds.to_string()),
+            Bounds::Time(bounds) => ("time", bounds.to_string()),
         }
     }
 }
@@ -177,6 +181,10 @@ fn sessions(snapshot: Snapshot, appends: [usize; 2], limits: [u8; 3]) -> Case {
 }
 
 /// The same with a session that may be closed as idle, and then evicted.
+fn time(real_time: i8, records: usize, leaders: u8) -> Case {
+    Case { bounds: Bounds::Time(time::Bounds { real_time, records, leaders }), fault: None }
+}
+
 fn expiring(mut case: Case) -> Case {
     if let Bounds::Sessions(bounds) = &mut case.bounds {
         bounds.expires = true;
@@ -231,6 +239,7 @@ pub fn full() -> Vec<Case> {
         without_low_marks(sessions(Quiet, [2, 1], [0, 0, 1])),
         without_low_marks(sessions(Quiet, [2, 1], [0, 1, 0])),
         sessions(Quiet, [1, 1], [0, 2, 1]),
+        time(8, 2, 4),
     ]
 }
 
@@ -252,6 +261,7 @@ pub fn quick() -> Vec<Case> {
         expiring(sessions(Opening, [1, 1], [0, 0, 1])),
         sessions(Quiet, [1, 1], [0, 1, 0]),
         sessions(Appending, [1, 1], [1, 0, 0]),
+        time(5, 2, 3),
     ]
 }
 
@@ -316,6 +326,11 @@ fn bounds_for(fault: Fault) -> Case {
         Fault::UncheckedCopyKept | Fault::ClosedBeforeCommit | Fault::LateOpeningTakenForLost => {
             sessions(Opening, [1, 1], [0, 0, 1])
         }
+        Fault::ClocksCompared
+        | Fault::ReadingStandsForEver
+        | Fault::StampedWithReading
+        | Fault::ClocklessLeaderIgnored
+        | Fault::AgesAdded => time(6, 1, 2),
         Fault::RenewedEarly | Fault::MovedBehindCommitted | Fault::MovedBehindUnknown => {
             without_low_marks(sessions(Quiet, [2, 1], [0, 0, 0]))
         }

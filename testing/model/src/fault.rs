@@ -130,4 +130,16 @@ pub enum Fault {
     MovedBehindCommitted,
     /// A clone moves an append to its own session although a later one's outcome is unknown.
     MovedBehindUnknown,
+
+    // ---- time ----
+    /// A member counts the difference between readings of two clocks, as it would with wall clocks.
+    ClocksCompared,
+    /// A leader writes only its first reading.
+    ReadingStandsForEver,
+    /// A stamp is the time of the last reading, although its entry may be later.
+    StampedWithReading,
+    /// Time counts across the assignments of a leader that writes no readings.
+    ClocklessLeaderIgnored,
+    /// An age that is set is added to the one that the record has.
+    AgesAdded,
 }

@@ -3,7 +3,8 @@
 //! `shard` is one shard: leaves that take over from one another, members that are dropped, restart and come back as
 //! learners, changes of view in doubt. `tree` is what stands above: a root, perhaps an inner position, and two leaves,
 //! any of which is replaced. `sessions` is one session that two clones of a client share. `staging` is one client's
-//! pipelined appends, which members pull and drop. All are written from the protocol's description and share no code
+//! pipelined appends, which members pull and drop. `time` is a shard's clock and the ages of records.
+//! All are written from the protocol's description and share no code
 //! with the cores: what is checked is the protocol, not its implementation, which the simulator runs.
 //! `docs/internals/model.md` says what is modelled and what is left out.
 //!
@@ -16,6 +17,7 @@ mod fault;
 mod sessions;
 mod shard;
 mod staging;
+mod time;
 mod tree;
 mod words;
 
