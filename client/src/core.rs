@@ -603,7 +603,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
             Answer::AppendNotice(notice) => self.on_notice(now, &notice),
             answer => {
                 // A closing notice has no request id, and is handled by the caller.
-                if let Some(id) = id_of(&answer) {
+                if let Some(id) = answer.id() {
                     self.answer_to(now, node, id, answer);
                 }
             }
@@ -825,46 +825,6 @@ fn leads_elsewhere(outcome: &Result<Answer, CallFailure>, shard: ShardId) -> boo
     match outcome {
         Ok(Answer::Color { info, .. }) => info.shards.iter().all(|info| info.shard != shard),
         other => matches!(other, Err(CallFailure::Failed(Failure::NoSuchColor(_)))),
-    }
-}
-
-/// The request id of a response, if it has one.
-fn id_of(answer: &Answer) -> Option<RequestId> {
-    match answer {
-        Answer::Appended(_)
-        | Answer::AppendRefused { .. }
-        | Answer::SessionShared { .. }
-        | Answer::NotStored { .. }
-        | Answer::Closing { .. }
-        | Answer::AppendNotice(_) => None,
-        Answer::Color { id, .. }
-        | Answer::Created { id, .. }
-        | Answer::Colors { id, .. }
-        | Answer::Status { id, .. }
-        | Answer::Pong { id, .. }
-        | Answer::SessionOpened { id, .. }
-        | Answer::Record { id, .. }
-        | Answer::Hole { id }
-        | Answer::Trimmed { id, .. }
-        | Answer::NotYet { id, .. }
-        | Answer::NothingBefore { id }
-        | Answer::Elsewhere { id }
-        | Answer::Tail { id, .. }
-        | Answer::TrimDone { id, .. }
-        | Answer::RemovedExtents { id, .. }
-        | Answer::ProducerState { id, .. }
-        | Answer::Stable { id, .. }
-        | Answer::Lost { id, .. }
-        | Answer::Noted { id, .. }
-        | Answer::Aux { id, .. }
-        | Answer::Stats { id, .. }
-        | Answer::SpentTags { id, .. }
-        | Answer::Labels { id, .. }
-        | Answer::Quota { id, .. }
-        | Answer::Since { id, .. }
-        | Answer::Pending { id, .. }
-        | Answer::Delivered { id, .. }
-        | Answer::Failed { id, .. } => Some(*id),
     }
 }
 

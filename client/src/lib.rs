@@ -97,7 +97,8 @@ pub use writer::{Writer, WriterError};
 /// The parts of a [`Status`].
 pub mod status {
     pub use flexlog_protocol::api::{
-        LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, TreeInfo,
+        JobStatus, LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus,
+        TreeInfo,
     };
     pub use flexlog_protocol::peer::{Child, Peer};
 }

@@ -23,7 +23,8 @@ pub use answer::Answer;
 pub use colors::{StatsReport, Tally, cursors_of, functions_state_of};
 pub use request::{MAX_FILTER_TAGS, Request};
 pub use status::{
-    LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
+    JobStatus, LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, Status,
+    TreeInfo,
 };
 
 /// Identifies a request within its connection.

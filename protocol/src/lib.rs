@@ -28,6 +28,7 @@
 
 pub mod access;
 pub mod address;
+pub mod ages;
 pub mod api;
 pub mod backoff;
 pub mod batch_limit;

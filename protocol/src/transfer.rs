@@ -11,6 +11,7 @@
 //!                                                           from any phase but Open, by Enter(Dropped):  Dropped
 //! ```
 
+use crate::ages::{Age, ClockReading};
 use crate::ids::{Color, Epoch, SeqNum, ShardId, Token};
 use crate::peer::Range;
 use crate::record::Tag;
@@ -117,7 +118,7 @@ pub enum Scope {
     Ends,
 }
 
-/// A step of a backup, restore or move, as an entry of the shard log. Each is safe to repeat.
+/// A step of a backup, restore or move, or of keeping [time](crate::ages), as an entry of the shard log. Each is safe to repeat.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Command {
     /// A color enters a phase. Only a leader writes [`Phase::Closing`], on the way to [`Phase::Closed`].
@@ -147,11 +148,25 @@ pub enum Command {
         /// the same connection and not repeated.
         is_held: bool,
     },
+    /// The leader's clock. Only a leader writes it.
+    Clock(ClockReading),
+    /// Has no effect but the [`Command::Clock`] that precedes any command. Its sender chooses the number at random. A
+    /// leader without a clock refuses it.
+    ReadClock(u64),
+    /// Raises the ages of records that exist. A leader without a clock refuses it.
+    SetAges {
+        /// The color.
+        color: Color,
+        /// At most [`Command::MAX_AGES`].
+        ages: Vec<Age>,
+    },
 }
 
 impl Command {
     /// The most tags of a [`Command::SetTags`], so that the command fits into a request.
     pub const MAX_TAGS: usize = 40;
+    /// The most ages of a [`Command::SetAges`], for the same reason.
+    pub const MAX_AGES: usize = 128;
 
     /// The phase change that the command causes, if any.
     #[must_use]
@@ -160,10 +175,11 @@ impl Command {
             Self::Enter(change) => Some(change),
             Self::Finish(Finish { color, attempt, .. }) => Some(PhaseChange { color, attempt, phase: Phase::Open }),
             Self::SetTags { .. } | Self::Hold(_) | Self::Snapshot { .. } => None,
+            Self::Clock(_) | Self::ReadClock(_) | Self::SetAges { .. } => None,
         }
     }
 
-    /// The color that it changes.
+    /// The color whose phase or tags it changes.
     #[must_use]
     pub fn color(&self) -> Option<Color> {
         if let Self::SetTags { color, .. } = self { Some(*color) } else { Some(self.phase_change()?.color) }
@@ -248,4 +264,6 @@ pub struct ColorImage {
     pub tags: Vec<TagState>,
     /// Records that wait for a decision, ascending.
     pub undecided: Vec<(Range, Token)>,
+    /// The ages of its records when the image was taken.
+    pub ages: Vec<Age>,
 }

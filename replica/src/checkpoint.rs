@@ -13,6 +13,7 @@ mod pass;
 mod stream;
 
 use bytes::Bytes;
+use flexlog_protocol::ages::{ClockReading, ShardClock};
 use flexlog_protocol::holes::PackedHoles;
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
@@ -106,6 +107,11 @@ struct StateBytes {
     /// [`State::copied`], as flattened triples of color, lsn and number. Older releases ignore it.
     #[prost(uint64, repeated, tag = "16")]
     copied: Vec<u64>,
+    /// [`ShardClock::time`], and the epoch, clock and milliseconds of [`ShardClock::last`].
+    #[prost(sint64, optional, tag = "17")]
+    time: Option<i64>,
+    #[prost(uint64, repeated, tag = "18")]
+    reading: Vec<u64>,
 }
 
 /// Records that wait for a decision.
@@ -214,7 +220,7 @@ fn encode_head(state: &State, listed: Listed, leaders: Vec<u64>) -> Vec<u8> {
 }
 
 fn to_parts(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
-    let State { log, sessions, colors, tags: _, undecided, decisions, phases, copied: _ } = state;
+    let State { log, sessions, colors, tags: _, undecided, decisions, phases, clock, copied: _ } = state;
     let commit = log.commit();
     let view = log
         .view()
@@ -251,6 +257,8 @@ fn to_parts(state: &State, version: u32, leaders: Vec<u64>) -> StateBytes {
         leaders,
         is_trimmed_ahead: false,
         copied: state.copied_after(commit).flat_map(|(color, (lsn, end))| [color.0, lsn.0, end.to_raw()]).collect(),
+        time: clock.time,
+        reading: clock.last.iter().flat_map(|(epoch, last)| [epoch.0.into(), last.clock, last.millis]).collect(),
     }
 }
 
@@ -388,7 +396,10 @@ fn from_parts(upto: Lsn, state: StateBytes, tables: Tables, mut packed: PackedHo
     log.leaders = state.leaders.as_chunks::<2>().0.iter().map(|[epoch, id]| (Epoch(*epoch as u32), *id)).collect();
     let copied = state.copied.as_chunks::<3>().0.iter();
     let copied = copied.map(|&[color, lsn, end]| (Color(color), (Lsn(lsn), SeqNum::from_raw(end)))).collect();
-    Ok(State { log, sessions, colors, tags, undecided, decisions, phases, copied })
+    let last =
+        state.reading.as_array().map(|&[epoch, clock, millis]| (Epoch(epoch as u32), ClockReading { clock, millis }));
+    let clock = ShardClock { time: state.time, last, applied_at: None };
+    Ok(State { log, sessions, colors, tags, undecided, decisions, phases, clock, copied })
 }
 
 /// The state after a restart, without its tags.

@@ -11,6 +11,7 @@ mod wide;
 
 use std::ops::Range;
 
+use flexlog_protocol::ages::{Ages, ShardTime};
 use flexlog_protocol::holes::{Deletions, NumberSet, Presence, counted};
 use flexlog_protocol::peer::{self, ColorEnd};
 use flexlog_protocol::{Color, Epoch, SeqNum};
@@ -68,6 +69,8 @@ pub(crate) struct Settled {
     pub(crate) trimmed_holes: Vec<Range<SeqNum>>,
     /// The attempt with which the color was last opened, if it has had another phase.
     pub(crate) attempt: Option<u64>,
+    /// Empty while all records precede the shard's first reading of a clock.
+    pub(crate) ages: Ages,
 }
 
 impl Settled {
@@ -100,6 +103,7 @@ impl Settled {
         self.trim = before.max(Some(upto));
         self.holes.drop_below(upto.above());
         self.removed_extents.drop_below(upto.above());
+        self.ages.trim(upto);
         self.trim > before
     }
 }
@@ -132,6 +136,40 @@ impl ColorState {
     pub(crate) fn set_attempt(&mut self, attempt: u64) {
         let (Self::Narrow(Narrow { settled, .. }) | Self::Wide(Wide { settled, .. })) = self;
         settled.attempt = Some(attempt);
+    }
+
+    /// The stamp of the records that precede the shard's first reading of a clock, unless they have one.
+    fn missing_stamp(&self) -> Option<(ShardTime, SeqNum)> {
+        let is_stamped = match self {
+            Self::Narrow(state) => !state.settled.ages.is_empty(),
+            Self::Wide(state) => state.is_stamped,
+        };
+        if is_stamped {
+            return None;
+        }
+        Some((0, self.removable(&(SeqNum::MIN..SeqNum::MAX))?.end))
+    }
+
+    /// The stamps of all records, in a shard that has a clock.
+    pub(crate) fn ages(&self) -> Ages {
+        let mut ages = self.settled().ages.clone();
+        if let Some((time, end)) = self.missing_stamp() {
+            ages.stamp(time, end);
+        }
+        ages
+    }
+
+    /// Like [`Self::ages`], for a change. Call it before any entry moves the end of a wide color.
+    pub(crate) fn ages_mut(&mut self) -> &mut Ages {
+        let missing = self.missing_stamp();
+        if let Self::Wide(state) = self {
+            state.is_stamped = true;
+        }
+        let (Self::Narrow(Narrow { settled, .. }) | Self::Wide(Wide { settled, .. })) = self;
+        if let Some((time, end)) = missing {
+            settled.ages.stamp(time, end);
+        }
+        &mut settled.ages
     }
 
     /// What a leader needs of it, if anything.

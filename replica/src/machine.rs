@@ -20,6 +20,7 @@ mod withholding;
 
 use std::sync::Arc;
 
+use flexlog_protocol::ages::{Ages, ShardClock};
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, Request, RequestId};
 use flexlog_protocol::holes::Presence;
 use flexlog_protocol::media::Recovered;
@@ -132,6 +133,7 @@ impl Replica {
         // them again.
         replica.apply_upto(committed);
         replica.state.tags.merge_all();
+        replica.state.clock.applied_at = None;
         // A replica that was dropped without its knowledge may serve what it has settled.
         let is_outside = replica.view().is_some_and(|view| !view.members.contains(&id));
         replica.role = if is_outside { Role::Outside } else { Role::Member };
@@ -767,6 +769,18 @@ impl Replica {
     #[must_use]
     pub fn stable(&self, color: Color) -> SeqNum {
         self.state.colors.stable(color)
+    }
+
+    /// The shard's time.
+    #[must_use]
+    pub fn clock(&self) -> ShardClock {
+        self.state.clock
+    }
+
+    /// The stamps of the records of `color`. They mean nothing until the [clock](Self::clock) has a time.
+    #[must_use]
+    pub fn ages(&self, color: Color) -> Ages {
+        self.state.colors.get(color).map(|known| known.ages()).unwrap_or_default()
     }
 
     /// The number that no reader of `color` passes here.

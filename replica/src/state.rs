@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flexlog_protocol::ages::{Age, ShardClock};
 use flexlog_protocol::api::SpentTags;
 use flexlog_protocol::block::Block;
 use flexlog_protocol::holes::Presence;
 use flexlog_protocol::peer::{Staged, ToLeader};
 use flexlog_protocol::quota::{INLINE_DIGEST_PREFIX, producer_of_state};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagState};
-use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
+use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
 use crate::Output;
 use crate::color::codec::has_discards;
@@ -56,6 +57,7 @@ pub(crate) struct State {
     pub(crate) undecided: Undecided,
     pub(crate) decisions: Decisions,
     pub(crate) phases: Phases,
+    pub(crate) clock: ShardClock,
     /// By color: the commit of a snapshot that a copy began from, and the color's end there. An interrupted copy
     /// leaves records that no local entry numbers.
     pub(crate) copied: BTreeMap<Color, (Lsn, SeqNum)>,
@@ -260,7 +262,7 @@ impl State {
     pub(crate) fn is_urgent(&self, entry: &Entry) -> bool {
         match &entry.body {
             Body::OpenSession { nonce } => self.sessions.by_nonce(*nonce) != Some(session_of(entry)),
-            Body::CloseSession(_) => false,
+            Body::CloseSession(_) | Body::Command(Command::Clock(_)) => false,
             _ => true,
         }
     }
@@ -396,7 +398,19 @@ impl State {
         }
     }
 
-    /// Applies a committed command.
+    /// Applies a committed [`Command::SetAges`] of this epoch. A late one must not recreate a forgotten color.
+    pub(crate) fn commit_ages(&mut self, epoch: Epoch, color: Color, ages: &[Age]) {
+        if let Some(latest) = self.clock.stamp(epoch)
+            && self.colors.states().contains(color)
+        {
+            let known = self.colors.entry(color);
+            let trim = known.trim_point();
+            let untrimmed = Vec::from_iter(ages.iter().copied().filter(|age| age.end.below() > trim));
+            known.ages_mut().merge(latest, &untrimmed);
+        }
+    }
+
+    /// Applies a committed command of a backup, a restore or a move.
     pub(crate) fn commit_command(&mut self, lsn: Lsn, command: &Command, io: &mut Io) {
         if let Command::SetTags { color, tags, .. } = command {
             self.note_released(*color, tags);
@@ -594,8 +608,6 @@ pub(crate) fn runs_of(entry: &Entry) -> &[Assign] {
 
 #[cfg(test)]
 mod tests {
-    use flexlog_protocol::Epoch;
-
     use super::*;
 
     #[test]

@@ -45,6 +45,7 @@ mod view_tests;
 
 use std::collections::VecDeque;
 
+use flexlog_protocol::ages::ClockReading;
 use flexlog_protocol::fast_path::PROBE_ROUND;
 use flexlog_protocol::peer::{FromParent, ToLeader, ToMember};
 use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, Token, View};
@@ -147,6 +148,15 @@ impl ShardLeader {
         self.cx.fast_path.anchor = anchor;
         self.cx.detector.is_quick = true;
         self
+    }
+
+    /// Makes the leader write [time](flexlog_protocol::ages) into the log. From then on, call it again between the arrival
+    /// of any input and its handling.
+    pub fn set_clock(&mut self, now: ClockReading) {
+        self.cx.clock = Some(now);
+        if let Role::Leading(leading) = &mut self.role {
+            leading.set_clock(now);
+        }
     }
 
     /// Reports that a member is probably down, such as when its address refuses connections. Unless it sends a message

@@ -470,7 +470,7 @@ async fn color_deletion(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     assert_eq!(operations::find_color(store, &name("x")).await, Ok(None));
     assert!(operations::set_retention(store, ids[0], bounded).await.unwrap().is_tombstone());
-    assert_eq!(operations::retentions(store).await.unwrap(), []);
+    assert_eq!(operations::with_retention_or_label(store, &[]).await.unwrap(), []);
     assert_eq!(operations::deleted_colors(store).await.unwrap(), ids[..3]);
     let successor = operations::create_color(store, &name("x"), &on(&[1])).await.unwrap();
     assert!(!ids.contains(&successor.color));
@@ -488,7 +488,7 @@ async fn color_retention(fixture: &mut dyn Fixture) {
     let before = operations::create_color(store, &x, &on(&[1])).await.unwrap();
     let other = operations::create_color(store, &y, &on(&[1])).await.unwrap();
     assert_eq!(before.retention, Retention::default());
-    assert_eq!(operations::retentions(store).await.unwrap(), []);
+    assert_eq!(operations::with_retention_or_label(store, &[]).await.unwrap(), []);
     let (age, bytes) = (NonZeroU64::new(7), NonZeroU64::new(9));
     let set = |n| BoundChange::Set(NonZeroU64::new(n).unwrap());
     let by_age = RetentionChange { max_age_secs: set(7), ..RetentionChange::default() };
@@ -501,14 +501,17 @@ async fn color_retention(fixture: &mut dyn Fixture) {
 
     fixture.reopen().await;
     let store = fixture.store();
-    assert_eq!(operations::retentions(store).await.unwrap(), [ColorRecord { retention: both, ..before.clone() }]);
+    assert_eq!(
+        operations::with_retention_or_label(store, &[]).await.unwrap(),
+        [ColorRecord { retention: both, ..before.clone() }]
+    );
     let key = Key::Color(before.color);
     let unchanged = version(store, &key).await;
     operations::set_retention(store, before.color, by_age).await.unwrap();
     assert_eq!(version(store, &key).await, unchanged, "nothing changed, nothing is written");
     let none = RetentionChange { max_age_secs: BoundChange::Remove, max_bytes: BoundChange::Remove };
     assert_eq!(operations::set_retention(store, before.color, none).await.unwrap(), before);
-    assert_eq!(operations::retentions(store).await.unwrap(), []);
+    assert_eq!(operations::with_retention_or_label(store, &[]).await.unwrap(), []);
     let missing = Err(OperationError::Missing(Key::Color(Color(9))));
     assert_eq!(operations::set_retention(store, Color(9), none).await, missing);
 }

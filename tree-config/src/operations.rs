@@ -440,21 +440,16 @@ pub async fn set_retention(
     }
 }
 
-/// The colors whose records are not kept until they are trimmed.
-///
-/// # Errors
-/// A read failed.
-pub async fn retentions(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
-    list(store, Kind::Color, |record: &ColorRecord| !record.retention.is_unlimited()).await
-}
-
-/// The colors that have at least one of these labels.
+/// The colors that have a retention, or at least one of these labels.
 ///
 /// # Errors
 /// Read errors.
-pub async fn with_any_label(store: &dyn Metadata, names: &[&str]) -> Result<Vec<ColorRecord>, OperationError> {
+pub async fn with_retention_or_label(store: &dyn Metadata, names: &[&str]) -> Result<Vec<ColorRecord>, OperationError> {
     let has_label = |record: &ColorRecord| record.labels().keys().any(|name| names.contains(&name.as_str()));
-    list(store, Kind::Color, |record: &ColorRecord| !record.is_tombstone() && has_label(record)).await
+    list(store, Kind::Color, |record: &ColorRecord| {
+        !record.is_tombstone() && (!record.retention.is_unlimited() || has_label(record))
+    })
+    .await
 }
 
 /// Step 2 of opening a replica's store (see [`crate::identity`]): the store has made `intent(n, nonce)` durable.

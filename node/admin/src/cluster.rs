@@ -1,5 +1,6 @@
 //! A connection to a cluster, for operations at its nodes and commands to its shards.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_client::transport::Answer;
@@ -10,6 +11,7 @@ use flexlog_protocol::{Color, Epoch, Position, ShardId};
 use flexlog_tree_config::operations::Reservation;
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::Error;
@@ -23,13 +25,15 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Cluster {
     client: Client,
     pub(crate) builder: ClientBuilder,
+    /// Whether its shards keep time, as of the first question.
+    pub(crate) has_clocks: Arc<OnceCell<bool>>,
 }
 
 impl Cluster {
     /// Wraps a client and the builder that created it.
     #[must_use]
     pub fn new(client: Client, builder: ClientBuilder) -> Self {
-        Self { builder: builder.cluster(client.cluster()), client }
+        Self { builder: builder.cluster(client.cluster()), client, has_clocks: Arc::default() }
     }
 
     /// The underlying client.

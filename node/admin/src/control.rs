@@ -121,8 +121,6 @@ pub enum Control {
     Alarms,
     /// Replies with the number of tag slots, if the server has a replica.
     TagLimit,
-    /// Replies with the retention samples of the next colors, and with none after the last color.
-    Ages { after: Option<Color> },
     /// Replies with the next pending parts of atomic appends at a member of the shard, and with none after the last.
     /// Each is the bytes of its decision's token, and its color.
     PendingParts { shard: ShardId, after: Option<([u8; 24], Color)> },
@@ -231,7 +229,6 @@ impl Control {
             | Self::Stores
             | Self::Orphans
             | Self::DeleteOrphan(..)
-            | Self::Ages { .. }
             | Self::PendingParts { .. }
             | Self::CreateTopic { .. }
             | Self::ChangeTopic { .. }

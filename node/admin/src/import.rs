@@ -249,6 +249,20 @@ impl Import {
         Ok(())
     }
 
+    /// In a cluster that is not finalized, the records age from their import.
+    async fn copy_ages(&self, source: &ColorImage) -> Result<(), Error> {
+        if source.ages.is_empty() || !self.cluster.has_clocks().await? {
+            return Ok(());
+        }
+        let color = self.info.color;
+        for ages in source.ages.chunks(Command::MAX_AGES) {
+            let set =
+                |part: &Part| self.cluster.try_command(part.shard, Command::SetAges { color, ages: ages.to_vec() });
+            try_join_all(self.parts.iter().map(set)).await?;
+        }
+        Ok(())
+    }
+
     /// Checks that the new color's width supports the tag trims of `source`.
     ///
     /// # Errors
@@ -285,7 +299,7 @@ impl Import {
         self.cluster.control(&Control::Finish { to: self.info.color, attempt: self.attempt }).await
     }
 
-    /// Copies the tags and the trim point of `source`, and opens the color. All records must have been pushed. Its
+    /// Copies the tags, the ages and the trim point of `source`, and opens the color. All records must have been pushed. Its
     /// owner must serve in the epoch `next`, which must be above all numbers of `source`.
     ///
     /// # Errors
@@ -297,6 +311,7 @@ impl Import {
             self.push_edge(edge).await?;
         }
         self.copy_tags(source).await?;
+        self.copy_ages(source).await?;
         let color = self.info.color;
         let attempt = self.attempt;
         let trim = source.trim;

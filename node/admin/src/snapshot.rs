@@ -131,6 +131,7 @@ impl Snapshot {
             whole.end = whole.end.max(part.end);
             whole.stable = whole.stable.min(part.stable);
             whole.trim = whole.trim.max(part.trim);
+            whole.ages.extend(part.ages);
             whole.holes.extend(part.holes);
             whole.holes.sort_unstable();
             whole

@@ -1,6 +1,7 @@
 //! The end of an upgrade: a finalized cluster uses the newest formats, and cannot be rolled back.
 
 use flexlog_protocol::access::AccessRefusal;
+use flexlog_protocol::ages::CLOCK_LEVEL;
 use serde::{Deserialize, Serialize};
 
 use crate::control::Control;
@@ -30,6 +31,10 @@ impl Cluster {
         }
         let has_level: bool = self.control(&Control::HasLevel4).await?;
         Ok(Levels { cluster: if has_level { 4 } else { 0 }, program: 4 })
+    }
+
+    pub(crate) async fn has_clocks(&self) -> Result<bool, Error> {
+        self.has_clocks.get_or_try_init(async || Ok(self.levels().await?.cluster >= CLOCK_LEVEL)).await.copied()
     }
 
     /// Whether the cluster has the highest level of the connected process's program.

@@ -26,6 +26,7 @@ use std::mem;
 use std::ops::Range;
 
 use flexlog_planted::planted_bug;
+use flexlog_protocol::ages::Ages;
 use flexlog_protocol::api::Tally;
 use flexlog_protocol::transaction::Note;
 use flexlog_protocol::{Compaction, Record, SeqNum};
@@ -50,7 +51,7 @@ pub struct Observation {
     pub segment: Segment,
     /// Its bound on size.
     pub max_bytes: Option<u64>,
-    /// Milliseconds on a clock that never goes back, read after `end`.
+    /// A time of the color's [`Ages`] that has been reached.
     pub now: u64,
 }
 
@@ -63,6 +64,8 @@ pub enum Step {
     Announce(SeqNum),
     /// Remove records, and wait for the commit.
     Remove(Removal),
+    /// Pass a time that no earlier step is later than to [`Turn::on_clock`].
+    ReadClock,
     /// Keep this for the next turn.
     Done(Box<Progress>),
 }
@@ -89,6 +92,9 @@ enum Phase {
 pub struct Turn {
     policy: Compaction,
     seen: Observation,
+    ages: Ages,
+    /// The answer to [`Step::ReadClock`].
+    swept_by: Option<u64>,
     progress: Progress,
     pass: Pass,
     phase: Phase,
@@ -107,7 +113,14 @@ pub struct Turn {
 impl Turn {
     /// `secret` keys the hash of the records' keys, so that no writer can choose two that collide.
     #[must_use]
-    pub fn new(policy: Compaction, mut progress: Progress, seen: Observation, secret: u128, max_keys: usize) -> Self {
+    pub fn new(
+        policy: Compaction,
+        mut progress: Progress,
+        seen: Observation,
+        ages: Ages,
+        secret: u128,
+        max_keys: usize,
+    ) -> Self {
         progress.observe(&policy, seen);
         let (phase, unread, pass) = match progress.pass.take() {
             Some(pass) => (Phase::Map, pass.unmapped(), pass),
@@ -116,6 +129,8 @@ impl Turn {
         Self {
             policy,
             seen,
+            ages,
+            swept_by: None,
             progress,
             pass,
             phase,
@@ -144,7 +159,7 @@ impl Turn {
             match self.phase {
                 Phase::Count => {
                     self.phase = Phase::Measure;
-                    self.unread = self.progress.unmeasured(&self.policy, self.seen.now);
+                    self.unread = self.progress.unmeasured(&self.policy, &self.ages, self.seen.now);
                 }
                 Phase::Measure => {
                     let Some(pass) = self.progress.plan(&self.policy, end, self.seen) else { return self.done() };
@@ -159,13 +174,21 @@ impl Turn {
                     self.pass.begin_sweep(end);
                 }
                 Phase::Sweep => {
-                    self.progress.end_round(&self.policy, mem::take(&mut self.pass), now);
+                    let starts_timers = self.pass.unmapped().is_empty() && !self.policy.delete_retention.is_zero();
+                    let Some(swept_by) = self.swept_by.or((!starts_timers).then_some(now)) else {
+                        return Step::ReadClock;
+                    };
+                    self.progress.end_round(&self.policy, mem::take(&mut self.pass), now, swept_by);
                     return self.done();
                 }
             }
         }
         self.is_reading = true;
         Step::Read(self.unread.clone())
+    }
+
+    pub fn on_clock(&mut self, latest: u64) {
+        self.swept_by = Some(latest);
     }
 
     fn done(&mut self) -> Step {

@@ -1,12 +1,16 @@
-//! Tracks the growth of colors in this process, for retention.
+//! Tracks the changes of colors in this process, so that jobs need not look at idle ones.
 //!
 //! Its bytes only say when a color is worth counting again. They include refused appends and removed records, so no
 //! trim may follow from them.
 
+use std::collections::BTreeSet;
 use std::mem;
 
-use flexlog_protocol::{Append, Color, SeqNum};
-use rustc_hash::{FxHashMap, FxHashSet};
+use flexlog_protocol::{Append, Color};
+use rustc_hash::FxHashMap;
+
+/// The most trimmed colors that are remembered. A pass over all colors finds the others.
+const MAX_TRIMMED: usize = 65_536;
 
 /// The byte counter of one color.
 #[derive(Clone, Copy, Debug)]
@@ -17,81 +21,80 @@ struct Counted {
     mark: u64,
 }
 
-/// Byte counters of the colors that have a size limit, and the tails of the colors that were recently appended to.
+/// Byte counters of the colors that have a retention, and the colors that were recently trimmed.
 #[derive(Debug, Default)]
 pub struct Growth {
     counted: FxHashMap<Color, Counted>,
     marked: Vec<Color>,
-    /// The exclusive end of the assigned numbers, for each color that was assigned any since the last call of
-    /// [`Growth::take_moved`].
-    moved: FxHashMap<Color, SeqNum>,
-    /// The colors that were trimmed, as a whole or by tag, since the last call of [`Growth::take_trimmed`].
-    pub(crate) trimmed: FxHashSet<Color>,
+    trimmed: BTreeSet<Color>,
 }
 
 impl Growth {
-    pub(crate) fn count(&mut self, append: &Append) {
-        if let Some(counted) = self.counted.get_mut(&append.color()) {
-            counted.bytes += append
-                .records()
-                .iter()
-                .map(|record| (record.payload().len() + record.encoded_headers().len()) as u64)
-                .sum::<u64>();
+    pub(crate) fn on_staged(&mut self, append: &Append) {
+        let sizes = append.records().iter().map(|record| record.payload().len() + record.encoded_headers().len());
+        self.add(append.color(), || sizes.sum::<usize>() as u64);
+    }
+
+    /// Notes that a color's records have got numbers or ages, which may be long after they were staged.
+    pub(crate) fn on_changed(&mut self, color: Color) {
+        self.add(color, || 0);
+    }
+
+    fn add(&mut self, color: Color, bytes: impl FnOnce() -> u64) {
+        if let Some(counted) = self.counted.get_mut(&color) {
+            counted.bytes += bytes();
             if counted.bytes >= counted.mark {
                 counted.mark = u64::MAX;
-                self.marked.push(append.color());
+                self.marked.push(color);
             }
         }
     }
 
-    /// Starts counting a color's payload bytes, with `bytes` as the initial value. Does nothing if it is counted
-    /// already. Colors that are not counted cost nothing.
-    pub fn start_counting(&mut self, color: Color, bytes: u64) {
-        self.counted.entry(color).or_insert(Counted { bytes, mark: u64::MAX });
+    /// Notes that a color was trimmed, as a whole or by tag.
+    pub(crate) fn on_trimmed(&mut self, color: Color) {
+        if self.trimmed.len() < MAX_TRIMMED {
+            self.trimmed.insert(color);
+        }
     }
 
-    /// Stops counting a color's bytes.
-    pub fn stop_counting(&mut self, color: Color) {
+    /// Does nothing if the color is counted already. Colors that are not counted cost nothing.
+    pub(crate) fn start_counting(&mut self, color: Color) {
+        self.counted.entry(color).or_insert(Counted { bytes: 0, mark: u64::MAX });
+    }
+
+    pub(crate) fn stop_counting(&mut self, color: Color) {
         self.counted.remove(&color);
     }
 
-    /// Payload bytes of a color, including staged records that have no number yet; `None` if the color is not counted.
-    #[must_use]
-    pub fn bytes(&self, color: Color) -> Option<u64> {
+    pub(crate) fn stop_counting_all(&mut self) {
+        self.counted = FxHashMap::default();
+        self.marked.clear();
+    }
+
+    /// The bytes that were staged for a color since its counting began.
+    pub(crate) fn bytes(&self, color: Color) -> Option<u64> {
         self.counted.get(&color).map(|counted| counted.bytes)
     }
 
     /// Sets the threshold at which [`Growth::take_marked`] reports a counted color.
-    pub fn mark(&mut self, color: Color, bytes: u64) {
+    pub(crate) fn mark(&mut self, color: Color, bytes: u64) {
         if let Some(counted) = self.counted.get_mut(&color) {
             counted.mark = bytes;
         }
     }
 
     /// Takes the colors that have reached their thresholds since the last call.
-    pub fn take_marked(&mut self) -> Vec<Color> {
+    pub(crate) fn take_marked(&mut self) -> Vec<Color> {
         mem::take(&mut self.marked)
     }
 
-    /// Whether any color has reached its threshold.
+    /// Whether any color has reached its threshold, so that retention should be woken.
     #[must_use]
     pub fn has_marked(&self) -> bool {
         !self.marked.is_empty()
     }
 
-    /// Records that a color's numbers below `end` have been assigned.
-    pub fn has_moved(&mut self, color: Color, end: SeqNum) {
-        let before = self.moved.entry(color).or_default();
-        *before = end.max(*before);
-    }
-
-    /// Takes the colors that were assigned numbers since the last call, each with the exclusive end of those numbers.
-    /// The numbers may not be settled yet.
-    pub fn take_moved(&mut self) -> FxHashMap<Color, SeqNum> {
-        mem::take(&mut self.moved)
-    }
-
-    pub fn take_trimmed(&mut self) -> FxHashSet<Color> {
+    pub(crate) fn take_trimmed(&mut self) -> BTreeSet<Color> {
         mem::take(&mut self.trimmed)
     }
 }

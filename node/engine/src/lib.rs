@@ -26,6 +26,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
+use flexlog_protocol::ages::{CLOCK_LEVEL, ClockReading};
 use flexlog_protocol::api::{Answer, Failure, ReplicaStatus, Request};
 use flexlog_protocol::media::{Background, LogStore, Room};
 use flexlog_protocol::peer::{NodeMessage, Peer, ToLeader, ToMember};
@@ -33,7 +34,6 @@ use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId,
 use flexlog_replica::{ConnId, Fetch, Input};
 use flexlog_sequencer::{self as leader, Sequencer, ShardLeader, ViewOutcome, position as tree};
 
-pub mod abandoned;
 pub mod access;
 mod admission;
 mod answers;
@@ -44,11 +44,12 @@ mod deleted;
 mod duty;
 mod growth;
 mod health;
+pub mod jobs;
 mod large_records;
 mod members;
 mod missing;
-#[cfg(test)]
-mod planted;
+#[cfg(any(test, feature = "planted-bugs"))]
+pub mod planted;
 mod position;
 mod refill;
 mod routing;
@@ -76,7 +77,7 @@ pub use trace::{Mark, Tracer};
 /// The most searches by tag in one call of [`Engine::run`].
 const MAX_SEARCHES: usize = 64;
 
-/// The connection id of the server's internal requests, which enforce retention. No client has this id.
+/// The connection id of the requests of [jobs]. No client has this id.
 pub const OWN: ConnId = ConnId(u64::MAX);
 
 /// A message inside the process, and the core that it is addressed to.
@@ -665,23 +666,10 @@ impl<S: LogStore> Engine<S> {
         self.members.iter().any(|member| member.replica.knows(color))
     }
 
-    /// The color's stable number (exclusive) at the member that answers the server's internal requests.
-    #[must_use]
-    pub fn stable(&self, color: Color) -> SeqNum {
-        self.members.get(self.reader_of(OWN)).map_or(SeqNum::MIN, |member| member.replica.stable(color))
-    }
-
     /// The color's trim point (inclusive), if it was ever trimmed.
     #[must_use]
     pub fn trim_point(&self, color: Color) -> Option<SeqNum> {
         self.members.get(self.reader_of(OWN)).and_then(|member| member.replica.trim_point(color))
-    }
-
-    /// Passes [`Input::FindExcess`] to the member that answers the server's internal requests.
-    pub fn find_excess(&mut self, id: u64, color: Color, upto: SeqNum, limit: u64) {
-        let input = Input::FindExcess { from: OWN, id, color, upto, limit };
-        let reader = self.reader_of(OWN);
-        self.queue.push_back(Message::Member(reader, input));
     }
 
     /// The growth of colors, for retention.
@@ -690,9 +678,28 @@ impl<S: LogStore> Engine<S> {
         &self.growth
     }
 
-    /// The growth of colors, for setting counters and thresholds.
-    pub fn growth_mut(&mut self) -> &mut Growth {
-        &mut self.growth
+    /// The [current member](Self::current_member), and the growth for setting counters and thresholds.
+    pub(crate) fn member_and_growth(&mut self) -> (Option<&flexlog_replica::Replica>, &mut Growth) {
+        let index = self.current_member().map(|_| self.reader_of(OWN));
+        (index.map(|index| &self.members[index].replica), &mut self.growth)
+    }
+
+    /// Lets the members and leaders use what the cluster's level allows, and gives the leaders the time. Call it before
+    /// each [`Engine::run`].
+    pub fn set_environment(&mut self, level: u32, clock: ClockReading) {
+        for member in &mut self.members {
+            member.set_level(level);
+        }
+        self.set_clock(level, clock);
+    }
+
+    /// The part of [`Engine::set_environment`] that concerns the leaders.
+    pub fn set_clock(&mut self, level: u32, clock: ClockReading) {
+        if let Some(cores) = self.cores.as_mut().filter(|_| level >= CLOCK_LEVEL) {
+            for (_, leader) in &mut cores.leaders {
+                leader.set_clock(clock);
+            }
+        }
     }
 
     /// Number of appends that were numbered since the process started.

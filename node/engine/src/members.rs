@@ -13,6 +13,7 @@ use flexlog_protocol::media::{
 use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::summary::{Summarizing, SummaryQuery};
 use flexlog_protocol::transaction::is_ending;
+use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limit, limits, mark};
 use flexlog_replica::history::Recorder;
 use flexlog_replica::{Damage, Fetch, FetchId, Input, Output, Persist, Refusing, Replica, RestoreError};
@@ -598,7 +599,7 @@ impl<S: LogStore> Engine<S> {
                 member.sync_limit.on_staged(stored_bytes(append));
                 // All members stage the same appends, so only the first one counts them.
                 if index == 0 {
-                    self.growth.count(append);
+                    self.growth.on_staged(append);
                 }
             }
             (Ok(()), Persist::Copy { .. }) => {
@@ -646,17 +647,16 @@ impl<S: LogStore> Engine<S> {
         self.queue.push_back(Message::Member(index, Input::StageRefused(append.token())));
     }
 
-    /// Records which colors this write assigns numbers to.
+    /// Tells retention the colors whose numbers or ages a write changes.
     fn note_numbered(&mut self, write: &Persist) {
-        match write {
-            Persist::Entry(entry) => {
-                if let Body::Assign(runs) = &entry.body {
-                    runs.iter().for_each(|run| self.growth.has_moved(run.color, run.end()));
+        let Persist::Entry(entry) = write else { return };
+        match &entry.body {
+            Body::Assign(runs) => {
+                for run in runs {
+                    self.growth.on_changed(run.color);
                 }
             }
-            Persist::Copy { color, first, records } => {
-                self.growth.has_moved(*color, first.plus(records.len() as u32).unwrap_or(*first));
-            }
+            Body::Command(Command::SetAges { color, .. }) => self.growth.on_changed(*color),
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
-//! Bugs planted in the cleaner. Its seeded test must find each of them.
+//! Planted bugs. The cleaner's seeded test must find those in the cleaner, and the simulator those in the jobs.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Bug {
+pub enum Bug {
     /// A sweep skips the records of earlier rounds.
     SweepsOnlyItsRound,
     /// A range of removed records continues over a kept one.
@@ -16,4 +16,10 @@ pub(crate) enum Bug {
     SegmentIsNotSpared,
     /// A bound on size counts records that no pass has seen.
     BoundDoesNotWait,
+    /// Retention applies a bound on size to a compacted color as to any other, and so deletes live keys.
+    RetentionIgnoresCompaction,
+    /// Compaction removes the records that tags need.
+    CompactionIgnoresTags,
+    /// An idempotency key expires at half of its lifetime.
+    KeysExpireEarly,
 }

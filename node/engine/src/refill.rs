@@ -11,7 +11,7 @@ use flexlog_protocol::refill::{Chunks, CopyRange, REFILL_WINDOW, RefillMessage};
 use flexlog_protocol::{Lsn, ReplicaId, Time};
 use flexlog_replica::Input;
 
-use crate::{Engine, Message, OWN, SlowRead};
+use crate::{Engine, Message, SlowRead};
 
 /// The time after which a donor drops the pass of a silent learner, in microseconds. A pass keeps removed files open.
 const IDLE_MICROS: u64 = 60_000_000;
@@ -76,11 +76,6 @@ impl<S: LogStore> Engine<S> {
         upto: Lsn,
         missing: Vec<CopyRange>,
     ) {
-        if index == self.reader_of(OWN) {
-            for &(color, _, end) in &missing {
-                self.growth.has_moved(color, end);
-            }
-        }
         self.end_pass(index, Phase::GivenUp);
         let phase = Phase::BeforeFirstPass;
         self.members[index].refills.receiving = Some(Receiving { donor, copy, upto, missing, phase, backlog: 0 });

@@ -143,7 +143,7 @@ impl<S: LogStore> Engine<S> {
                 Output::Void { .. } => discard(&mut self.members[index].store, output),
                 Output::Trim { .. } | Output::TrimTag { .. } | Output::Remove { .. } | Output::DropStaged(_) => {
                     if let Output::Trim { color, .. } | Output::TrimTag { color, .. } = output {
-                        self.growth.trimmed.insert(color);
+                        self.growth.on_trimmed(color);
                     }
                     discard(&mut self.members[index].store, output);
                     self.members[index].checkpoint_blocked = false;

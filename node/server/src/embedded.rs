@@ -45,7 +45,7 @@ use crate::metrics::Monitoring;
 use crate::options::{FIRST_SHARD, Options};
 pub use crate::options::{MIN_SEGMENT_BYTES, SsdPlace};
 use crate::rollback::Rollback;
-use crate::server::{self, Candidacy, Mode, Opened, Server, Siblings, bounds_of};
+use crate::server::{self, Candidacy, Mode, Opened, Server, Siblings, settings_of};
 use crate::start;
 use crate::stores::Stores;
 use crate::threads::Threads;
@@ -227,7 +227,7 @@ impl Shard {
         Ok(Opened {
             name: operations::position(&*metadata, shard.leaf).await?.name,
             cluster,
-            bounds: bounds_of(&*metadata, Some(id)).await?,
+            settings: settings_of(&*metadata, Some(id)).await?,
             deleted: operations::tombstones(&*metadata).await?,
             mode: match siblings {
                 Some(siblings) => {

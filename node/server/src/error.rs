@@ -10,7 +10,7 @@ use flexlog_tree_config::operations::OperationError;
 use flexlog_tree_config::{CommitError, ReadError};
 
 use crate::options::MIN_SEGMENT_BYTES;
-use crate::retention::file::ReadError as AgesError;
+use crate::server::retention_file::ReadError as AgesError;
 
 /// The reason why a cluster or one of its processes failed to start.
 #[derive(Debug, thiserror::Error)]

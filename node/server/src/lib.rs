@@ -62,7 +62,6 @@ pub mod port_dialer;
 #[cfg(feature = "raft")]
 #[doc(hidden)]
 pub mod process;
-mod retention;
 #[doc(hidden)]
 pub mod rollback;
 mod server;

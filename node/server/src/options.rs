@@ -3,7 +3,6 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use flexlog_protocol::{SeqNum, ShardId, limits};
 use flexlog_storage_pm::device::DeviceKind;
@@ -74,8 +73,6 @@ pub struct Options {
     pub scrub_mib_s: u32,
     /// The most numbers that a color gets in one epoch. Only tests lower it.
     pub numbers_per_epoch: u32,
-    /// The interval at which the colors' tails are sampled for lookups by time. Only tests lower it from 10 s.
-    pub sample_every: Duration,
     /// Rebuild missing metadata from the replicas instead of refusing to start; for use when the newest copy is lost.
     /// Colors whose names are lost are named `lost-` followed by their id.
     pub rebuild_metadata: bool,
@@ -101,7 +98,6 @@ impl Options {
             aux_bytes: limits::AUX_CACHE_BYTES,
             scrub_mib_s: limits::SCRUB_MIB_S,
             numbers_per_epoch: SeqNum::MAX_COUNT,
-            sample_every: Duration::from_secs(10),
             rebuild_metadata: false,
         }
     }

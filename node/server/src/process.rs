@@ -46,7 +46,7 @@ use crate::metadata_host::MetadataHost;
 use crate::migrate::migrate_cluster;
 use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{Candidacy, Dialer, Mode, Opened, Peers, Server, bounds_of};
+use crate::server::{Candidacy, Dialer, Mode, Opened, Peers, Server, settings_of};
 use crate::start;
 use crate::stores::{Sources, Stores};
 use crate::threads::Threads;
@@ -372,7 +372,7 @@ impl<'a> Process<'a> {
         let host = self.host.get().map(|host| Arc::clone(host) as Arc<dyn MetadataHost>);
         retry(async || Ok(access.mirror.load(&*metadata, host.as_deref()).await?)).await?;
         let local = access.mirror.store(shard);
-        let bounds = bounds_of(&*local, shard).await?;
+        let settings = settings_of(&*local, shard).await?;
         let deleted = operations::tombstones(&*local).await?;
         let transport = self.transport.clone();
         let links = links(&tree, vec![here], transport.clone(), self.key(), cluster);
@@ -385,7 +385,7 @@ impl<'a> Process<'a> {
             access,
             tree,
             stores,
-            bounds,
+            settings,
             deleted,
             candidacy,
             mode,

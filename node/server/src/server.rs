@@ -10,12 +10,9 @@
 //! A node, or a process with several shards or replicas, runs one server for each, on its own thread. To its peers, and
 //! in these modules, each such server counts as a process.
 
-mod abandoned;
 mod access;
-mod ages;
 mod batcher;
 mod catalog;
-mod compaction;
 mod connections;
 mod control;
 mod creation;
@@ -27,9 +24,8 @@ mod fence;
 mod finalizer;
 mod finder;
 mod follow;
-mod forgetting;
 mod handover;
-pub(crate) mod holds;
+mod jobs;
 mod label_queue;
 mod labels;
 mod lifecycle;
@@ -37,7 +33,6 @@ mod lost_shards;
 mod mode;
 mod monitor;
 mod operations;
-mod orphans;
 mod outbox;
 mod peers;
 mod piggyback;
@@ -45,12 +40,12 @@ mod placement;
 mod polling;
 mod position;
 mod predecessor;
-mod rebalancer;
 mod reconcile;
 mod relay;
 mod requests;
-mod retention;
+mod settings;
 mod siblings;
+mod since;
 mod status;
 mod throttle;
 mod tombstones;
@@ -62,7 +57,8 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use flexlog_client::{Client, ClientBuilder};
-use flexlog_protocol::api::{Hello, Retention, Role};
+use flexlog_engine::jobs::{ColorSettings, retention};
+use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::net::{NodeConnection, in_process};
 use flexlog_protocol::{ClusterId, Color, wire};
 use flexlog_tree_config::operations::Tree;
@@ -70,12 +66,10 @@ use flexlog_tree_config::{ColorRecord, Metadata, Revision};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 
-use self::abandoned::SweepTask;
 #[cfg(feature = "raft")]
 pub(crate) use self::access::is_process_name;
 use self::access::{Origin, RequestFilter, Rights};
 use self::catalog::Catalog;
-use self::compaction::Compactor;
 use self::connections::Connections;
 #[cfg(feature = "raft")]
 pub(crate) use self::connections::{HANDSHAKE_TIMEOUT, next_connection};
@@ -94,26 +88,28 @@ pub(crate) use self::finalizer::processes;
 use self::finder::Finder;
 use self::follow::Follower;
 pub(crate) use self::follow::{address_of, revision};
-use self::forgetting::Forgetter;
 pub(crate) use self::handover::Directory;
+use self::jobs::orphans::OrphanFinder;
+#[cfg(feature = "raft")]
+pub(crate) use self::jobs::orphans::is_unneeded;
+use self::jobs::rebalancer::Rebalancer;
+use self::jobs::retention_file::RetentionFile;
+use self::jobs::{JobHost, ProgressFile};
+pub(crate) use self::jobs::{holds, retention_file};
 use self::lifecycle::{Lifecycle, State};
 pub(crate) use self::mode::Mode;
 use self::monitor::Monitor;
 use self::operations::Transfers;
 #[cfg(feature = "raft")]
 pub(crate) use self::operations::{failure, reply};
-use self::orphans::OrphanFinder;
-#[cfg(feature = "raft")]
-pub(crate) use self::orphans::is_unneeded;
 use self::peers::LinkEvents;
 #[cfg(feature = "raft")]
 pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
-use self::rebalancer::Rebalancer;
 use self::requests::{Dispatcher, MetadataRequests};
-use self::retention::RetentionTask;
-pub(crate) use self::retention::bounds_of;
+use self::settings::SettingsKeeper;
+pub(crate) use self::settings::settings_of;
 pub(crate) use self::siblings::Siblings;
 use self::status::StatusReporter;
 pub(crate) use self::throttle::Throttle;
@@ -128,7 +124,6 @@ use crate::error::StartError;
 use crate::metadata_host::MetadataHost;
 use crate::metrics::Report;
 use crate::options::{FIRST_SHARD, Options};
-use crate::retention::enforcer::Enforcer;
 use crate::stores::{Damaged, Stores};
 use crate::trace::Trace;
 use crate::transport::Listener;
@@ -158,8 +153,8 @@ pub(crate) struct Opened {
     pub(crate) access: Arc<Access>,
     pub(crate) tree: Tree,
     pub(crate) stores: Stores,
-    /// The retention limits that it enforces.
-    pub(crate) bounds: Vec<(Color, Retention)>,
+    /// The settings of its colors that jobs act on.
+    pub(crate) settings: Vec<(Color, ColorSettings)>,
     /// The tombstones of deleted and moved colors.
     pub(crate) deleted: Vec<ColorRecord>,
     /// `None` for a replica's process.
@@ -176,7 +171,7 @@ pub(crate) struct Server {
     driver: Rc<Driver>,
     connections: Rc<Connections>,
     holder: Option<Rc<PositionHolder>>,
-    retention: Rc<RetentionTask>,
+    settings: Rc<SettingsKeeper>,
     rebalancer: Rc<Rebalancer>,
     deleter: Rc<Deleter>,
     monitor: Rc<Monitor>,
@@ -185,7 +180,7 @@ pub(crate) struct Server {
     rights: Rc<Rights>,
     dispatcher: Rc<Dispatcher>,
     filter: Rc<RequestFilter>,
-    compactor: Cell<Option<JoinHandle<()>>>,
+    jobs: Cell<Option<JoinHandle<()>>>,
 }
 
 impl Server {
@@ -196,7 +191,18 @@ impl Server {
         opened: Opened,
         listener: Option<Listener>,
     ) -> Result<Rc<Self>, StartError> {
-        let Opened { name, cluster, metadata, access, tree, stores, bounds, deleted, candidacy, mode } = opened;
+        let Opened {
+            name,
+            cluster,
+            metadata,
+            access,
+            tree,
+            stores,
+            settings: initial_settings,
+            deleted,
+            candidacy,
+            mode,
+        } = opened;
         let position = candidacy.as_ref().map(|candidacy| candidacy.config(&tree, options.numbers_per_epoch));
         let mut engine = Engine::new(stores.members, position)
             .with_fast_path()
@@ -208,7 +214,9 @@ impl Server {
             Mode::UpShard { siblings, .. } => (siblings.own(), options.aux_bytes / tree.shards.len() as u64),
             _ => (FIRST_SHARD, options.aux_bytes),
         };
-        let enforcer = Enforcer::open(&options.retention_file(file_shard), cluster, bounds, &mut engine)?;
+        let (retention_file, timeline) =
+            RetentionFile::open(options.retention_file(file_shard), cluster, &initial_settings)?;
+        let progress = ProgressFile::new(options.compaction_file(file_shard), cluster);
         let report = Report::new(&name, cluster, &access, &mut engine);
 
         let server = Rc::new_cyclic(|server: &Weak<Self>| {
@@ -222,16 +230,16 @@ impl Server {
             let local =
                 if mode.is_single_process() { Arc::clone(&metadata) } else { access.mirror.store(mode.shard()) };
             let catalog = Rc::new(Catalog::new(Arc::clone(&metadata), local, finder, tree, mode.shard()));
-            let driver = Rc::new(Driver::new(engine, Self::run_callback(server.clone())));
+            let driver = Rc::new(Driver::new(engine, &name, Self::run_callback(server.clone())));
             let connections = Rc::new(Connections::new(driver.engine().members().len()));
 
             // The position, and changes of colors and of the cluster.
-            let rebalancer = Rc::<Rebalancer>::default();
+            let rebalancer = Rc::new(Rebalancer::new(&driver));
             let hold = |candidacy| PositionHolder::new(candidacy, &driver, &catalog, &mode, &lifecycle, &rebalancer);
             let holder = candidacy.map(hold).map(Rc::new);
             let holder = holder.as_ref();
-            let retention = Rc::new(RetentionTask::new(enforcer, &driver, &catalog, &mode, &lifecycle));
-            let deleter = Rc::new(Deleter::new(&access.deletions, &driver, &catalog, &mode, &retention));
+            let settings = Rc::new(SettingsKeeper::new(&driver, &mode));
+            let deleter = Rc::new(Deleter::new(&access.deletions, &driver, &catalog, &mode));
             let creator = Rc::new(Creator::new(&catalog, &mode, holder));
 
             // Rights and reports.
@@ -265,20 +273,19 @@ impl Server {
             let control = ControlHandler {
                 name: name.clone(),
                 transfers: Transfers::new(&name, &catalog, &mode, &creator, &deleter),
-                topics: Topics::new(&catalog, &creator, &deleter, &retention),
+                topics: Topics::new(&catalog, &creator, &deleter, &settings),
                 driver: Rc::clone(&driver),
                 catalog: Rc::clone(&catalog),
                 mode: Rc::clone(&mode),
                 holder: holder.cloned(),
                 rebalancer: Rc::clone(&rebalancer),
-                retention: Rc::clone(&retention),
+                settings: Rc::clone(&settings),
                 monitor: Rc::clone(&monitor),
                 orphans: Rc::clone(&orphans),
             };
-            let requests = MetadataRequests::new(control, &catalog, &creator, &deleter, &retention, &reporter);
+            let requests = MetadataRequests::new(control, &catalog, &creator, &deleter, &settings, &reporter);
             let auxiliary = Auxiliary::new(aux_bytes);
-            let dispatcher =
-                Dispatcher::new(auxiliary, requests, &driver, &catalog, &mode, holder, &rights, &retention);
+            let dispatcher = Dispatcher::new(auxiliary, requests, &driver, &catalog, &mode, holder, &rights);
             let dispatcher = Rc::new(dispatcher);
             let decisions = Decisions::new(Self::serve_callback(server.clone()), &identity, &access, &catalog, &mode);
             let filter = Rc::new(RequestFilter::new(decisions, &rights, &dispatcher));
@@ -290,7 +297,7 @@ impl Server {
                 driver,
                 connections,
                 holder: holder.cloned(),
-                retention,
+                settings,
                 rebalancer,
                 deleter,
                 monitor,
@@ -299,32 +306,31 @@ impl Server {
                 rights,
                 dispatcher,
                 filter,
-                compactor: Cell::new(None),
+                jobs: Cell::new(None),
             }
         });
+        server.driver.jobs().timeline.replace(timeline);
+        server.settings.set_all(initial_settings);
         for tombstone in &deleted {
             server.deleter.note_deleted(tombstone);
         }
         server.driver.start(stores.fenced);
-        server.start_tasks(options, metadata, listener);
+        server.start_tasks(&metadata, listener);
+        server.start_jobs(progress, retention_file);
         Ok(server)
     }
 
-    fn start_tasks(self: &Rc<Self>, options: &Options, metadata: Arc<dyn Metadata>, listener: Option<Listener>) {
-        let Self { driver, catalog, mode, lifecycle, retention, rebalancer, deleter, .. } = &**self;
+    fn start_tasks(self: &Rc<Self>, metadata: &Arc<dyn Metadata>, listener: Option<Listener>) {
+        let Self { driver, catalog, mode, settings, rebalancer, deleter, .. } = &**self;
         let holder = self.holder.as_ref();
-        let connect = || -> NodeConnector {
-            let server = Rc::clone(self);
-            Box::new(move || server.node_connector())
-        };
         self.monitor.start();
-        self.rights.start(&metadata, &connect());
+        self.rights.start(metadata, &self.connect_callback());
         if mode.maintains_access() && !mode.is_single_process() {
-            let (mirror, metadata, mode) = (Arc::clone(&self.access().mirror), Arc::clone(&metadata), Rc::clone(mode));
+            let (mirror, metadata, mode) = (Arc::clone(&self.access().mirror), Arc::clone(metadata), Rc::clone(mode));
             spawn_local(async move { mirror.follow(&*metadata, mode.host()).await });
         }
         Rc::new(LinkEvents::new(driver, mode, holder)).start();
-        spawn_local(Follower::new(driver, catalog, mode, holder, retention, deleter, rebalancer).run());
+        spawn_local(Follower::new(driver, catalog, mode, holder, settings, deleter, rebalancer).run());
         let handoffs = match &**mode {
             Mode::UpShard { siblings, .. } => siblings.take_handoffs(),
             Mode::Hosted { directory, .. } => Some(directory.register(self.name())),
@@ -333,31 +339,37 @@ impl Server {
         if let Some(handoffs) = handoffs {
             spawn_local(Rc::clone(self).accept_handoffs(handoffs));
         }
-        let server = Rc::clone(self);
-        retention.start(options.sample_every, async move { server.serves().await.is_ok() });
-        spawn_local(ages::Collector::new(driver, catalog, mode, retention).run());
         if let Some(listener) = listener {
             spawn_local(Rc::clone(self).listen(listener));
         }
         if let Some(holder) = holder {
             spawn_local(Rc::clone(holder).run_standby());
-            spawn_local(Rc::clone(&self.orphans).run(Rc::clone(holder)));
-            let claim = Rc::clone(holder.claim());
-            spawn_local(Rc::clone(rebalancer).run(claim, metadata, Rc::clone(lifecycle), connect()));
         }
-        let report = self.monitor.report();
-        spawn_local(holds::scan(Rc::clone(driver), Rc::clone(catalog), Arc::clone(report)));
-        let compactor = Compactor::new(connect(), driver, catalog, mode, retention, self.access(), report);
-        let file = options.compaction_file(match &**mode {
-            Mode::UpShard { siblings, .. } => siblings.own(),
-            _ => FIRST_SHARD,
-        });
-        self.compactor.set(Some(spawn_local(compactor.run(file, self.identity.cluster, Rc::clone(lifecycle)))));
+    }
+
+    fn start_jobs(self: &Rc<Self>, progress: ProgressFile, retention_file: RetentionFile) {
         let serve = Self::serve_callback(Rc::downgrade(self));
-        let decisions = Decisions::new(serve, &self.identity, self.access(), catalog, mode);
-        spawn_local(SweepTask::new(decisions, driver, catalog, mode).run(Rc::clone(lifecycle)));
-        let forgetter = Forgetter::new(connect(), driver, catalog, mode, holder, deleter);
-        spawn_local(forgetter.run(Rc::clone(lifecycle)));
+        let host = JobHost {
+            connect: self.connect_callback(),
+            decisions: Decisions::new(serve, &self.identity, self.access(), &self.catalog, &self.mode),
+            progress,
+            retention_file,
+            driver: Rc::clone(&self.driver),
+            catalog: Rc::clone(&self.catalog),
+            mode: Rc::clone(&self.mode),
+            holder: self.holder.clone(),
+            deleter: Rc::clone(&self.deleter),
+            orphans: Rc::clone(&self.orphans),
+            rebalancer: Rc::clone(&self.rebalancer),
+            access: Arc::clone(self.access()),
+            report: Arc::clone(self.monitor.report()),
+        };
+        self.jobs.set(Some(spawn_local(host.run(Rc::clone(&self.lifecycle)))));
+    }
+
+    fn connect_callback(self: &Rc<Self>) -> NodeConnector {
+        let server = Rc::clone(self);
+        Box::new(move || server.node_connector())
     }
 
     /// Weak, because the server owns the part that calls it. A cycle would keep the stores' files open.
@@ -379,12 +391,11 @@ impl Server {
 
     /// Runs the engine, and passes each of its outputs to the part that executes it.
     fn run(&self) {
-        let Self { driver, lifecycle, retention, holder, .. } = self;
+        let Self { driver, lifecycle, holder, .. } = self;
         let mut engine = driver.engine_mut();
-        let now = driver.advance(&mut engine);
+        let now = driver.advance(&mut engine, self.catalog.level());
         if engine.growth().has_marked() {
-            retention.check_marked(&mut engine);
-            driver.run_again();
+            driver.jobs().wake(retention::NAME);
         }
         self.monitor.report().set_written(engine.written());
         if let Some(peers) = self.mode.peers()
@@ -392,7 +403,7 @@ impl Server {
         {
             peers.send(now, &mut engine, &self.catalog, driver);
         }
-        self.connections.deliver(&mut engine, |answer| retention.enforcer().answered(answer));
+        self.connections.deliver(&mut engine, |answer| driver.jobs().on_answer(answer));
         if let Some(peers) = self.mode.peers() {
             peers.send(now, &mut engine, &self.catalog, driver);
         }
@@ -425,21 +436,18 @@ impl Server {
         Ok(())
     }
 
-    /// Closes every connection, and persists the audit log and the state of retention and compaction.
+    /// Closes every connection, and persists the audit log and the state of the jobs.
     pub(crate) async fn stop(&self) {
         self.lifecycle.stop();
         self.monitor.publish();
         self.connections.closed().await;
-        if let Some(task) = self.compactor.take()
+        if let Some(task) = self.jobs.take()
             && let Err(error) = task.await
         {
-            crate::logging::error!(%error, "the compaction task failed");
+            crate::logging::error!(%error, "the task of the jobs failed");
         }
         self.access().audit.flush();
         self.driver.engine_mut().set_tracer(None);
-        if !self.lifecycle.has_failed() {
-            self.retention.stop().await;
-        }
     }
 
     /// The builder and connector for a client with a node's rights.

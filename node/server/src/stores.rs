@@ -35,8 +35,8 @@ use crate::error::StartError;
 use crate::logging;
 use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
 use crate::permissions;
-use crate::retention::file::ReadError as AgesError;
 use crate::rollback::check_folder;
+use crate::server::retention_file::ReadError as AgesError;
 
 /// By default, records leave an area on a disk above this use, because each start reads all that is used. The rest of
 /// the area is for bursts.

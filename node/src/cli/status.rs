@@ -3,6 +3,7 @@
 //! [`Report`] combines the answers. Rates come from two samples. A process that does not answer is shown with the
 //! reason, and delays the command by no more than [`TIMEOUT`]. Each server of a node counts as a process.
 
+mod jobs;
 mod json;
 mod lobby;
 mod nodes;
@@ -47,6 +48,9 @@ pub(crate) struct StatusArgs {
     /// Also show the sequencers, shards and replicas of a cluster of nodes. Other clusters always show them.
     #[arg(long)]
     tree: bool,
+    /// Also show the background jobs of each process, with their last success and error.
+    #[arg(long)]
+    jobs: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -84,7 +88,11 @@ pub(crate) async fn run(args: StatusArgs) -> Result<(), Stop> {
 fn print(args: &StatusArgs, report: &Report) -> Result<(), Stop> {
     let mut output = args.common.output();
     if !output.is_json() {
-        text::of(report, args.tree).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
+        let mut lines = text::of(report, args.tree);
+        if args.jobs {
+            lines.extend(jobs::text(report));
+        }
+        lines.iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
     }
     output.result(&json::of(report), [])
 }

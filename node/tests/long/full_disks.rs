@@ -114,7 +114,7 @@ fn full_nodes_restart_and_a_limit_of_bytes_frees_them() {
         nodes.kill(node);
         let space = volumes[node].space();
         assert!(space.available >= space.reserve() / 2, "{space:?}");
-        fs::write(nodes.stores(node)[0].join("retention.json"), "").unwrap();
+        fs::write(nodes.stores(node)[0].join("compaction.json"), "").unwrap();
         volumes[node].fill();
     }
     nodes.change_address(2);

@@ -110,45 +110,24 @@ fn a_color_with_a_bound_in_age_forgets_what_is_older() {
 }
 
 #[test]
-fn ages_outlive_a_restart_and_an_idle_color_forgets_too() {
+fn records_age_from_their_append_also_while_the_process_is_down() {
     let Some(folder) = folder(On::Disk) else { return };
     let server = Server::start(folder.path());
+    let appended = Instant::now();
     let given = append(&server, "moods", "one\ntwo\n");
-    server.run(&["color", "set", "moods", "--max-age", "1h"]);
     server.terminate();
+    wait_until("the records are old", || appended.elapsed() > Duration::from_secs(12));
     // The color's epoch ends with this: its numbers go on in another, in which there is none yet.
     let server = Server::start(folder.path());
     server.run(&["colors"]);
-    let described = described(&server, "moods");
-    assert_eq!((&described["max_age_secs"], &described["max_bytes"]), (&3600.into(), &serde_json::Value::Null));
     assert_eq!(read(&server, "moods", &given[1]).unwrap(), "two\n");
-    server.terminate();
-    // It was written two hours ago, as far as the node knows.
-    let file = folder.path().join("retention.json");
-    let mut content: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    assert_eq!(content["version"], 2);
-    let samples = content["colors"][0][1].as_array_mut().unwrap();
-    assert!(!samples.is_empty());
-    for sample in samples {
-        sample[0] = (sample[0].as_u64().unwrap() - 7200).into();
-    }
-    std::fs::write(&file, content.to_string()).unwrap();
-    let server = Server::start(folder.path());
+    let restarted = Instant::now();
+    server.run(&["color", "set", "moods", "--max-age", "10s"]);
     wait_until("they go", || is_trimmed(&server, "moods", &given[1]));
+    assert!(restarted.elapsed() < Duration::from_secs(9), "the downtime has not counted");
     server.terminate();
-    // Without the file nothing is known of ages, and a color whose epoch is empty ages all the same.
-    let server = Server::start(folder.path());
-    let given = append(&server, "others", "one\n");
-    server.terminate();
-    let server = Server::start(folder.path());
-    server.run(&["colors"]);
-    server.terminate();
-    std::fs::remove_file(&file).unwrap();
-    let server = Server::start(folder.path());
-    assert_eq!(read(&server, "others", &given[0]).unwrap(), "one\n");
-    server.run(&["color", "set", "others", "--max-age", "1s"]);
-    wait_until("it goes", || is_trimmed(&server, "others", &given[0]));
-    server.terminate();
+    let file = folder.path().join("retention.json");
+    assert!(!file.exists());
     // Another version is refused in words.
     std::fs::write(&file, r#"{"version":9}"#).unwrap();
     let mut command = std::process::Command::new(flexlog_testkit::binary());

@@ -171,7 +171,6 @@ fn each_shard_keeps_its_colors_to_their_bounds() {
     }
     while ["root", "shard-2", "wide"].iter().any(|color| !server.run(&["read", color]).is_empty()) {}
     server.terminate();
-    assert!(["retention.json", "retention-2.json"].iter().all(|file| folder.path().join(file).exists()));
 }
 
 #[tokio::test]

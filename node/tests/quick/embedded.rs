@@ -224,51 +224,23 @@ async fn since(talk: &mut Talk, color: Color, unix_secs: u64) -> SeqNum {
 }
 
 #[tokio::test]
-async fn it_is_known_since_when_what_was_appended_also_after_a_restart() {
+async fn the_previous_release_is_told_the_first_record_since_a_time() {
     let folder = on_disk();
-    let options = Options { sample_every: Duration::from_millis(1), ..Options::new(folder.path()) };
-    let cluster = up::builder(options).start().unwrap();
+    let cluster = up::builder(Options::new(folder.path())).start().unwrap();
+    let client = flexlog_client::Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
+    let log = client.color("news").await.unwrap();
     let mut talk = Talk::to(&cluster).await;
-    let info = talk.color("news").await;
-    assert_eq!(since(&mut talk, info.color, u64::MAX).await, SeqNum::MIN);
-    let session = talk.session(info.shards[0].shard, 1).await;
-    let old = talk.append(&info, session, 1..11).await;
-    // The next sample has them all. Each question is a round trip, so this does not spin.
-    while since(&mut talk, info.color, u64::MAX).await <= old[9].1 {}
-    assert_eq!(since(&mut talk, info.color, u64::MAX).await, old[9].1.plus(1).unwrap());
-    assert_eq!(since(&mut talk, info.color, 1).await, SeqNum::MIN);
-    cluster.stop();
-
-    // That was two hours ago, as far as the node knows. From here on no sample is taken but when it stops.
-    let file = folder.path().join("retention.json");
-    let mut content: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    let points = content["points"].as_array_mut().unwrap();
-    assert!(!points.is_empty());
-    points.iter_mut().for_each(|point| point[0] = (point[0].as_u64().unwrap() - 7200).into());
-    let now = content["time"].as_u64().unwrap();
-    std::fs::write(&file, content.to_string()).unwrap();
-    let options = Options { sample_every: Duration::from_secs(1 << 20), ..Options::new(folder.path()) };
-    for round in 0..2 {
-        let cluster = up::builder(options.clone()).start().unwrap();
-        let mut talk = Talk::to(&cluster).await;
-        let first = old[9].1.plus(1).unwrap();
-        assert_eq!(since(&mut talk, info.color, now - 3600).await, first);
-        assert_eq!(since(&mut talk, info.color, now - 3 * 3600).await, SeqNum::MIN);
-        if round == 0 {
-            let new = talk.append(&info, session, 11..12).await[0].1;
-            assert!(new > first);
-            assert_eq!(talk.payload(&info, new).await, "record 11");
-        } else {
-            assert!(since(&mut talk, info.color, u64::MAX).await > first, "the sample of the stop");
-            let upto = old[4].1;
-            assert_eq!(
-                talk.ask(Request::Trim { id: 7, color: info.color, upto }).await,
-                Answer::TrimDone { id: 7, point: upto }
-            );
-            assert_eq!(since(&mut talk, info.color, 1).await, old[5].1, "what is gone is not to be read");
-        }
-        cluster.stop();
+    let mut numbers = Vec::new();
+    for secs in [100, 200, 300] {
+        let record =
+            flexlog_protocol::Record::new("x").unwrap().with_time(std::time::UNIX_EPOCH + Duration::from_secs(secs));
+        numbers.push(log.append(record).await.unwrap());
     }
+    for (secs, expected) in [(1, numbers[0]), (101, numbers[1]), (300, numbers[2]), (u64::MAX, numbers[2].above())] {
+        assert_eq!(since(&mut talk, log.color(), secs).await, expected);
+    }
+    log.trim(numbers[0]).await.unwrap();
+    assert_eq!(since(&mut talk, log.color(), 1).await, numbers[1]);
 }
 
 #[tokio::test]

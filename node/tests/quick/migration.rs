@@ -140,3 +140,42 @@ async fn a_process_changes_nothing_until_the_older_ones_have_stopped() {
     root.end(Signal::TERM);
     assert_eq!(versions(&metadata).await, CURRENT);
 }
+
+#[tokio::test]
+async fn ages_from_before_finalization_survive_restarts_and_move_into_the_log() {
+    let folder = memory_folder();
+    let (metadata, file) = (folder.path().join("metadata"), folder.path().join("retention.json"));
+    let layout = operations::Layout::single(3, 3);
+    operations::create_cluster(&Embedded::open(&metadata).unwrap(), ClusterId(uuid::Uuid::max()), &layout)
+        .await
+        .unwrap();
+    set_versions(&metadata, CURRENT).await;
+    let append = |server: &Server, color, line: &str| {
+        assert!(server.run_with(&["append", color], line.as_bytes()).status.success())
+    };
+
+    let server = Server::start(folder.path());
+    append(&server, "events", "old\n");
+    server.run(&["color", "set", "events", "--max-age", "3h"]);
+    server.run(&["color", "create", "brief", "--max-age", "1s"]);
+    append(&server, "brief", "gone\n");
+    until("retention works without time in the log", || server.run(&["read", "brief"]).is_empty());
+    server.terminate();
+
+    // The first record is two hours old, as far as the file knows.
+    let mut content: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    content["time"] = json!(content["time"].as_u64().unwrap() + 7200);
+    std::fs::write(&file, content.to_string()).unwrap();
+    let server = Server::start(folder.path());
+    append(&server, "events", "new\n");
+    server.terminate();
+    let server = Server::start(folder.path());
+    server.run(&["cluster", "finalize", "--yes"]);
+    until("the log has the ages", || !file.exists());
+    server.terminate();
+
+    let server = Server::start(folder.path());
+    assert_eq!(server.run(&["tail", "events"]), "old\nnew\n");
+    server.run(&["color", "set", "events", "--max-age", "1h"]);
+    until("only the old record expires", || server.run(&["tail", "events"]) == "new\n");
+}

@@ -268,4 +268,45 @@ impl Answer {
     pub fn failed(id: RequestId, why: Failure) -> Self {
         Self::Failed { id, code: why.code(), why }
     }
+
+    /// The id of the request that it answers, if that has one.
+    #[must_use]
+    pub fn id(&self) -> Option<RequestId> {
+        match self {
+            Self::Appended(_)
+            | Self::AppendRefused { .. }
+            | Self::SessionShared { .. }
+            | Self::NotStored { .. }
+            | Self::Closing { .. }
+            | Self::AppendNotice(_) => None,
+            Self::Color { id, .. }
+            | Self::Created { id, .. }
+            | Self::Colors { id, .. }
+            | Self::Status { id, .. }
+            | Self::Pong { id, .. }
+            | Self::SessionOpened { id, .. }
+            | Self::Record { id, .. }
+            | Self::Hole { id }
+            | Self::Trimmed { id, .. }
+            | Self::NotYet { id, .. }
+            | Self::NothingBefore { id }
+            | Self::Elsewhere { id }
+            | Self::Tail { id, .. }
+            | Self::TrimDone { id, .. }
+            | Self::RemovedExtents { id, .. }
+            | Self::ProducerState { id, .. }
+            | Self::Stable { id, .. }
+            | Self::Lost { id, .. }
+            | Self::Noted { id, .. }
+            | Self::Aux { id, .. }
+            | Self::Stats { id, .. }
+            | Self::SpentTags { id, .. }
+            | Self::Labels { id, .. }
+            | Self::Quota { id, .. }
+            | Self::Since { id, .. }
+            | Self::Pending { id, .. }
+            | Self::Delivered { id, .. }
+            | Self::Failed { id, .. } => Some(*id),
+        }
+    }
 }

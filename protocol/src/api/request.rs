@@ -158,13 +158,13 @@ pub enum Request {
         /// The value to set, of at most [`crate::limits::MAX_AUX_BYTES`] bytes; `None` changes nothing.
         set: Option<Bytes>,
     },
-    /// Finds a lower bound for the numbers appended after a time. Answered by [`Answer::Since`].
+    /// Like a [`Request::Tail`] and a whole [`Request::SeekTime`]. Only clients of 0.1.3 send it. Answered by [`Answer::Since`].
     Since {
         /// The request's id.
         id: RequestId,
         /// The color.
         color: Color,
-        /// Seconds since 1970, by the receiving node's clock.
+        /// Seconds since 1970.
         unix_secs: u64,
     },
     /// All records of a color from `from` on, as they become stable. Answered by a run of [`Answer::Delivered`] and

@@ -32,6 +32,23 @@ pub struct Status {
     pub tree: TreeInfo,
     /// Human-readable warnings of upcoming failures, such as certificates that expire soon.
     pub warnings: Vec<String>,
+    /// The background jobs that the process runs now.
+    pub jobs: Vec<JobStatus>,
+}
+
+/// The outcomes of a background job in one process.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct JobStatus {
+    /// The job's name.
+    pub name: String,
+    /// The time since its last successful turn, in microseconds.
+    pub success_ago_micros: Option<u64>,
+    /// The time since its last failed turn, in microseconds.
+    pub error_ago_micros: Option<u64>,
+    /// That turn's error.
+    pub error: String,
+    /// The failed turns since its last successful one.
+    pub failures: u32,
 }
 
 /// The status of a position, as its process sees it.

@@ -905,6 +905,21 @@ pub struct Status {
     /// warnings of upcoming failures
     #[prost(string, repeated, tag = "13")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "14")]
+    pub jobs: ::prost::alloc::vec::Vec<JobStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobStatus {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub success_ago_micros: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub error_ago_micros: ::core::option::Option<u64>,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "5")]
+    pub failures: u32,
 }
 /// The position that the process holds, or is about to.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1359,7 +1374,7 @@ pub struct RecordsRead {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    #[prost(oneof = "command::Kind", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "command::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub kind: ::core::option::Option<command::Kind>,
 }
 /// Nested message and enum types in `Command`.
@@ -1376,7 +1391,34 @@ pub mod command {
         Hold(u64),
         #[prost(message, tag = "5")]
         Snapshot(super::Snapshot),
+        #[prost(message, tag = "6")]
+        Clock(super::ClockReading),
+        #[prost(uint64, tag = "7")]
+        ReadClock(u64),
+        #[prost(message, tag = "8")]
+        SetAges(super::ColorAges),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClockReading {
+    #[prost(fixed64, tag = "1")]
+    pub clock: u64,
+    #[prost(uint64, tag = "2")]
+    pub millis: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ColorAges {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub ages: ::prost::alloc::vec::Vec<Age>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Age {
+    #[prost(fixed64, tag = "1")]
+    pub end: u64,
+    #[prost(uint64, tag = "2")]
+    pub millis: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PhaseChange {
@@ -1469,6 +1511,8 @@ pub struct ColorImage {
     pub undecided: ::prost::alloc::vec::Vec<Undecided>,
     #[prost(uint32, tag = "9")]
     pub phase: u32,
+    #[prost(message, repeated, tag = "10")]
+    pub ages: ::prost::alloc::vec::Vec<Age>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Range {

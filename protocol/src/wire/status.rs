@@ -3,7 +3,8 @@
 use super::convert::Wire;
 use super::{WireError, proto};
 use crate::api::{
-    LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
+    JobStatus, LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, Status,
+    TreeInfo,
 };
 use crate::ids::{Lsn, Position, ShardId};
 use crate::peer::{Child, Peer};
@@ -11,9 +12,10 @@ use crate::peer::{Child, Peer};
 wire! {
     Status {
         cluster, version, directory, uptime_micros, connections, colors, appends, shards, process, position, links, tree,
-        warnings,
+        warnings, jobs,
     }
 }
+wire! { JobStatus { name, success_ago_micros, error_ago_micros, error, failures } }
 
 // The generated answer type boxes the status.
 impl Wire<Box<proto::Status>> for Status {

@@ -274,6 +274,7 @@ fn status() -> impl Strategy<Value = Status> {
             appends: 3,
             shards: if shards { vec![shard] } else { vec![] },
             warnings: vec!["soon".into()],
+            jobs: vec![crate::api::JobStatus { name: "job".into(), error_ago_micros: Some(n), ..Default::default() }],
             ..Status::default()
         }
     })

@@ -5,6 +5,7 @@ use prost::Message as _;
 
 use super::convert::{Wire, ensure};
 use super::{WireError, proto};
+use crate::ages::{Age, ClockReading};
 use crate::peer::Range;
 use crate::transfer::{Ask, ColorImage, Command, Finish, Image, Phase, PhaseChange, Scope, ShardRequest, TagState};
 
@@ -23,6 +24,8 @@ impl Wire<u32> for Phase {
 
 wire! { PhaseChange { color, attempt, phase } }
 wire! { TagState { tag, last, trim } }
+wire! { ClockReading { clock, millis } }
+wire! { Age { end, millis } }
 wire! { Finish { color, attempt, own_end, end, next, trim }, check: check_finish }
 
 fn check_finish(finish: &Finish) -> Result<(), WireError> {
@@ -43,6 +46,9 @@ wire! {
     Self::Finish(finish) <=> Proto::Finish(finish);
     Self::Hold(id) <=> Proto::Hold(id);
     Self::Snapshot { id, scope, is_held } <=> Proto::Snapshot(proto::Snapshot { id, scope, is_held });
+    Self::Clock(reading) <=> Proto::Clock(reading);
+    Self::ReadClock(id) <=> Proto::ReadClock(id);
+    Self::SetAges { color, ages } <=> Proto::SetAges(proto::ColorAges { color, ages });
 }
 
 impl Wire<proto::Command> for Command {
@@ -90,7 +96,7 @@ wire! {
     (numbers, decision) <=> Proto { numbers, decision };
 }
 
-wire! { ColorImage { color, phase, end, stable, trim, epochs, holes, tags, undecided } }
+wire! { ColorImage { color, phase, end, stable, trim, epochs, holes, tags, undecided, ages } }
 wire! { Image { colors, commits } }
 
 impl ColorImage {
@@ -135,6 +141,9 @@ mod tests {
             Command::Enter(PhaseChange { color, attempt, phase: Phase::Dropped }),
             Command::Finish(finish),
             Command::Hold(0),
+            Command::Clock(ClockReading { clock: u64::MAX, millis: 5 }),
+            Command::ReadClock(0),
+            Command::SetAges { color, ages: vec![Age { end: SeqNum::MAX, millis: u64::MAX }; Command::MAX_AGES] },
             Command::Snapshot { id: 1, scope: Scope::Ends, is_held: true },
         ];
         for command in commands {

@@ -1,5 +1,6 @@
 //! The encoding of a color's state, without its packed holes.
 
+use flexlog_protocol::ages::Ages;
 use flexlog_protocol::holes::{Compacted, run_of};
 use flexlog_protocol::{Color, Epoch, SeqNum};
 use prost::Message;
@@ -44,6 +45,12 @@ pub(crate) struct ColorBytes {
     /// [`Settled::attempt`]. Older releases ignore it.
     #[prost(uint64, optional, tag = "14")]
     attempt: Option<u64>,
+    /// See [`Ages::to_deltas`].
+    #[prost(sint64, repeated, tag = "15")]
+    ages: Vec<i64>,
+    /// [`Wide::is_stamped`].
+    #[prost(bool, tag = "16")]
+    is_stamped: bool,
 }
 
 /// Whether an encoded color has a trim point or holes.
@@ -62,8 +69,9 @@ pub(crate) fn encode_color(color: Color, state: &ColorState) -> ColorBytes {
     let trim = state.trim_point().map(SeqNum::to_raw);
     let bounds = state.settled().trimmed_holes.iter().flat_map(|hole| [hole.start, hole.end]);
     let trimmed_holes = bounds.map(SeqNum::to_raw).collect();
-    let (color, attempt) = (color.0, state.settled().attempt);
-    let bytes = ColorBytes { color, stable, trim, holes, hole_counts, trimmed_holes, attempt, ..ColorBytes::default() };
+    let (color, attempt, ages) = (color.0, state.settled().attempt, state.settled().ages.to_deltas());
+    let bytes =
+        ColorBytes { color, stable, trim, holes, hole_counts, trimmed_holes, attempt, ages, ..ColorBytes::default() };
     match state {
         ColorState::Narrow(state) => {
             let spans = state.spans.iter().flat_map(|s| [s.epoch.0, s.end, u32::from(s.closed)]).collect();
@@ -73,7 +81,7 @@ pub(crate) fn encode_color(color: Color, state: &ColorState) -> ColorBytes {
             let (ends, nexts) = state.ends.iter().map(|(end, next)| (end.to_raw(), next.0)).unzip();
             let (own, own_counts) = state.own().map(|range| (range.first.to_raw(), range.count)).unzip();
             let (end, closed) = state.last.map_or((None, false), |(end, closed)| (Some(end.to_raw()), closed));
-            ColorBytes { ends, nexts, end, closed, own, own_counts, ..bytes }
+            ColorBytes { ends, nexts, end, closed, own, own_counts, is_stamped: state.is_stamped, ..bytes }
         }
     }
 }
@@ -83,9 +91,9 @@ pub(crate) fn decode_color(bytes: ColorBytes, packed: Option<Compacted>) -> Resu
     let paired = bytes.holes.len() == bytes.hole_counts.len()
         && bytes.ends.len() == bytes.nexts.len()
         && bytes.own.len() == bytes.own_counts.len();
-    if !rest.is_empty() || !paired {
+    let (Some(ages), [], true) = (Ages::from_deltas(&bytes.ages), rest, paired) else {
         return Err(RestoreError(format!("its checkpoint of color {} is incomplete", bytes.color)));
-    }
+    };
     let Compacted { mut holes, extents: removed_extents } = packed.unwrap_or_default();
     for (first, count) in bytes.holes.into_iter().zip(bytes.hole_counts) {
         holes.insert(run_of(SeqNum::from_raw(first), count));
@@ -94,12 +102,19 @@ pub(crate) fn decode_color(bytes: ColorBytes, packed: Option<Compacted>) -> Resu
     let bounds = bytes.trimmed_holes.as_chunks::<2>().0.iter();
     let trimmed_holes = bounds.map(|&[start, end]| SeqNum::from_raw(start)..SeqNum::from_raw(end)).collect();
     let (stable, attempt) = (SeqNum::from_raw(bytes.stable), bytes.attempt);
-    let settled = Settled { stable, trim, holes, removed_extents, trimmed_holes, attempt };
+    let settled = Settled { stable, trim, holes, removed_extents, trimmed_holes, attempt, ages };
     if Color(bytes.color).is_wide() {
         let ends = bytes.ends.into_iter().map(SeqNum::from_raw).zip(bytes.nexts.into_iter().map(Epoch)).collect();
         let own = bytes.own.into_iter().map(SeqNum::from_raw).zip(bytes.own_counts).collect();
         let last = bytes.end.map(|end| (SeqNum::from_raw(end), bytes.closed));
-        return Ok(ColorState::Wide(Wide { settled, ends, last, own, assigned: SeqNum::MIN }));
+        return Ok(ColorState::Wide(Wide {
+            settled,
+            ends,
+            last,
+            own,
+            assigned: SeqNum::MIN,
+            is_stamped: bytes.is_stamped,
+        }));
     }
     let spans = spans.iter().map(|[epoch, end, closed]| Span { epoch: Epoch(*epoch), end: *end, closed: *closed == 1 });
     Ok(ColorState::Narrow(Narrow { spans: spans.collect(), settled }))

@@ -16,6 +16,9 @@ use super::{NumberStatus, OutOfOrder, Settled, predecessor};
 /// A member's state of a wide color.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Wide {
+    /// Whether an entry has changed it since the shard's first reading of a clock. Its end may then be above newer
+    /// records of other shards.
+    pub(crate) is_stamped: bool,
     /// Its stable mark is the minimum number until the leader sends one.
     pub(crate) settled: Settled,
     /// The known exclusive epoch ends, each with the color's next epoch. Fully trimmed epochs are omitted.

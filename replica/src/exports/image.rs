@@ -168,6 +168,7 @@ impl ImageReader {
         for (color, first, count, decision) in state.undecided.list() {
             undecided.entry(color).or_default().push((Range { first, count }, decision));
         }
+        let now = state.clock.time;
         let images = colors.map(move |(color, known)| {
             let mut image = ColorImage {
                 color,
@@ -182,6 +183,7 @@ impl ImageReader {
                 image.epochs = spans.map(|span| SeqNum::new(span.epoch, span.end)).collect();
                 image.holes = known.settled().listed_holes().collect();
                 image.undecided = undecided.remove(&color).unwrap_or_default();
+                image.ages = now.map(|now| known.ages().export(now)).unwrap_or_default();
             }
             (image, if scope == Scope::Ends { None } else { ColorTags::of(color, &tags) })
         });

@@ -75,10 +75,20 @@ impl Replica {
 
     fn apply(&mut self, entry: &Entry, batch: &mut Batch) -> Result<(), OutOfOrder> {
         let Self { state, readers, io, .. } = self;
+        if let Body::Hole { color, .. } | Body::EpochEnd { color, .. } = entry.body
+            && color.is_wide()
+            && state.clock.time.is_some()
+        {
+            state.colors.entry(color).ages_mut();
+        }
         match &entry.body {
             Body::Assign(runs) => {
                 let hidden_appends = state.tags.commit(entry.lsn);
+                let stamp = state.clock.stamp(entry.epoch);
                 for run in runs {
+                    if let Some(time) = stamp {
+                        state.colors.entry(run.color).ages_mut().stamp(time, run.end());
+                    }
                     state.commit_run(run, &hidden_appends, io)?;
                     // A later leader may not know this entry's appends, and would wait for the dropped ones.
                     if io.seal.leader().is_some_and(|leader| leader.epoch == entry.epoch) {
@@ -131,6 +141,13 @@ impl Replica {
                 }
             }
             Body::CloseSession(id) => self.close_session(*id),
+            Body::Command(Command::Clock(reading)) => state.clock.on_reading(io.now, entry.epoch, *reading),
+            Body::Command(command @ (Command::ReadClock(_) | Command::SetAges { .. })) => {
+                if let Command::SetAges { color, ages } = command {
+                    state.commit_ages(entry.epoch, *color, ages);
+                }
+                self.exports.on_outcome(command, Some(state), io);
+            }
             Body::Command(command) => {
                 if let Command::SetTags { color, .. } = command {
                     batch.touch(*color, readers);

@@ -1,5 +1,6 @@
 //! The state that a shard leader has in every role: its identity, the time, the views and the current step's outputs.
 
+use flexlog_protocol::ages::ClockReading;
 use flexlog_protocol::peer::{LeaderEnvelope, ToMember};
 use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
 
@@ -18,6 +19,7 @@ pub(super) struct Context {
     pub(super) shard: ShardId,
     /// The time of the last input.
     pub(super) now: Time,
+    pub(super) clock: Option<ClockReading>,
     pub(super) views: Views,
     pub(super) detector: Detector,
     pub(super) lateness: Box<LateMembers>,
@@ -38,6 +40,7 @@ impl Context {
             me,
             shard,
             now: Time::default(),
+            clock: None,
             views: Views::new(view),
             detector: Detector::new(),
             lateness: Box::default(),

@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flexlog_planted::planted_bug;
+use flexlog_protocol::ages::ClockReading;
 use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeader, ToMember, ToParent};
@@ -100,6 +101,7 @@ impl Leading {
                 cx.send(*slot, ToMember::Entries { entries, commit: log.commit() });
             }
         }
+        log.clock = cx.clock;
         let new_view = log.append(Body::NewView(cx.views.view().clone()));
         let numbering = Numbering::new(colors, last);
         let tails = Tails::default();
@@ -140,6 +142,10 @@ impl Leading {
             }
         }
         leading
+    }
+
+    pub(super) fn set_clock(&mut self, now: ClockReading) {
+        self.log.clock = Some(now);
     }
 
     pub(super) fn serves(&self) -> bool {

@@ -8,8 +8,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use flexlog_protocol::ages::ClockReading;
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::peer::Range;
+use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, SeqNum, limit, mark};
 
 use super::members::{MAX_MEMBERS, MemberSet};
@@ -49,6 +51,9 @@ pub(super) struct ShardLog {
     /// Exclusive ends of the wide colors' numbers committed since the last `take_settled`. A color's later element
     /// overrides earlier ones.
     settled: Vec<(Color, SeqNum)>,
+    /// The present reading of the leader's clock, if it has one, and the last that it has written.
+    pub(super) clock: Option<ClockReading>,
+    written_clock: Option<ClockReading>,
 }
 
 /// The runs of numbers that an entry assigns to tokens.
@@ -149,6 +154,13 @@ impl ShardLog {
     }
 
     fn push(&mut self, body: Body) -> Lsn {
+        if matches!(body, Body::Assign(_) | Body::Command(_))
+            && let Some(now) = self.clock
+            && self.written_clock.is_none_or(|written| written.is_stale(now))
+        {
+            self.written_clock = Some(now);
+            self.push(Body::Command(Command::Clock(now)));
+        }
         self.last = self.last.next();
         let entry = Arc::new(Entry { lsn: self.last, epoch: self.epoch, body });
         self.uncommitted.push_back(entry.clone());

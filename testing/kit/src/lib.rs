@@ -49,6 +49,8 @@ pub mod proxy;
 pub mod timer;
 
 #[cfg(feature = "cluster")]
+pub mod ages;
+#[cfg(feature = "cluster")]
 pub mod cluster;
 #[cfg(feature = "cluster")]
 mod damage;

@@ -18,7 +18,7 @@ use super::decode::{name_of, variant_names};
 /// The operations that have only numbers, of which there are at most a few dozen.
 const FIXED: &str = "prepare balance epoch renew survey claim finish abandon drain-from \
     take-over-from give-up given-up drained probe-holder reservations describe init list configure includes \
-    levels has-level4 finalize alarms tag-limit ages pending-parts \
+    levels has-level4 finalize alarms tag-limit pending-parts \
     stores orphans delete-orphan delete-topic";
 /// A restore sizes these itself, and tests that.
 const BATCHED: &str = "begin-restores finish-restores";

@@ -1,13 +1,14 @@
 //! A color's state between turns, and the rules for when its next pass is due.
 //!
-//! Numbers are raw, and times are milliseconds.
+//! Numbers are raw, and times are those of the [shard](flexlog_protocol::ages).
 
 use std::ops::Range;
 use std::time::Duration;
 
 use flexlog_planted::planted_bug;
+use flexlog_protocol::ages::Ages;
 use flexlog_protocol::compaction::millis;
-use flexlog_protocol::{Compaction, SeqNum};
+use flexlog_protocol::{Compaction, SeqNum, limit};
 use serde::{Deserialize, Serialize};
 
 use super::Observation;
@@ -27,7 +28,7 @@ const SPARED_BEYOND_BOUND: Duration = Duration::from_secs(10);
 /// The most exceptions of a mark. It ends at the next one.
 const MAX_EXCEPTIONS: usize = 256;
 
-/// States that something was true at time `at` of the numbers below `end`.
+/// States that the tombstones below `end` had no earlier records at the time `at`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Mark {
     at: u64,
@@ -73,7 +74,6 @@ pub(super) struct Pass {
     /// The first tombstones whose keys still have earlier records.
     blocked: Vec<u64>,
     /// See [`Compacted::deferred_bytes`]. A record may count once in each round.
-    #[serde(default)]
     pub(super) deferred_bytes: u64,
 }
 
@@ -115,8 +115,6 @@ struct Dirty {
 struct Spared {
     /// With an age of at most the maximum lag.
     segment: Segment,
-    /// When records were known to exist.
-    appended: Vec<Mark>,
     sizes: Sizes,
 }
 
@@ -132,6 +130,14 @@ pub struct Compacted {
     pub deferred_bytes: u64,
 }
 
+impl Compacted {
+    /// All records, for a color that no pass can compact.
+    #[must_use]
+    pub fn all(max_bytes: u64) -> Self {
+        Self { max_bytes, end: SeqNum::MAX, deferred_bytes: 0 }
+    }
+}
+
 /// A bound on size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Bound {
@@ -145,8 +151,8 @@ struct Bound {
 pub struct Progress {
     /// The policy that the rest belongs to.
     policy: String,
-    /// When records were known to exist, and when tombstones were known to have no earlier records.
-    appended: Vec<Mark>,
+    /// The color's end at the latest turn.
+    end: u64,
     cleaned: Vec<Mark>,
     /// The unfinished pass.
     pub(super) pass: Option<Pass>,
@@ -158,9 +164,7 @@ pub struct Progress {
     measured: Option<u64>,
     dirty: Option<Dirty>,
     tag_slots: u64,
-    #[serde(default)]
     spared: Spared,
-    #[serde(default)]
     bound: Option<Bound>,
 }
 
@@ -198,13 +202,15 @@ impl Progress {
 
     /// When the color needs its next turn, if neither it nor its policy changes.
     #[must_use]
-    pub fn deadline(&self, policy: &Compaction) -> Option<u64> {
+    pub fn deadline(&self, policy: &Compaction, ages: &Ages) -> Option<u64> {
         let Some(measured) = self.measured else { return Some(0) };
-        let expiry = |marks: &[Mark], period| marks.iter().find(|mark| mark.end > measured).map(|it| it.expiry(period));
-        let mut lagging = expiry(&self.appended, policy.min_lag);
+        let expiry =
+            |period| Some(ages.reaches_age(SeqNum::from_raw(measured), millis(period))?.max(0).cast_unsigned());
+        let mut lagging = expiry(policy.min_lag);
         if self.spared.sizes.rolled <= measured {
-            lagging = lagging.max(expiry(&self.spared.appended, self.spared_age()));
+            lagging = lagging.max(expiry(self.spared_age()));
         }
+        lagging.take_if(|_| measured >= self.end);
         lagging.into_iter().chain(self.next_pass(policy)).min()
     }
 
@@ -213,7 +219,7 @@ impl Progress {
         let end = end.to_raw();
         let text = policy.to_string();
         // A log that has lost its end will give those numbers to other records.
-        if self.policy != text || self.appended.last().is_some_and(|mark| mark.end > end) {
+        if self.policy != text || self.end > end {
             *self = Self { policy: text, passes: self.passes, ..Self::default() };
         }
         if self.spared.segment.bytes != segment.bytes {
@@ -224,12 +230,7 @@ impl Progress {
         if self.bound.map(|bound| bound.bytes) != max_bytes {
             self.bound = max_bytes.map(|bytes| Bound { bytes, since: end });
         }
-        let age = self.spared_age();
-        for (marks, period) in [(&mut self.appended, policy.min_lag), (&mut self.spared.appended, age)] {
-            if marks.last().is_none_or(|mark| mark.end < end) {
-                Mark { at: now, end, except: Vec::new() }.add_to(marks, period);
-            }
-        }
+        self.end = end;
         if self.pass.is_none() {
             if self.last.has_pinned && tag_slots < self.tag_slots {
                 self.add_dirty(self.tag_slots - tag_slots, 0, now);
@@ -251,12 +252,15 @@ impl Progress {
     }
 
     /// The records that are older than the minimum lag and the newest segment, and not measured yet.
-    pub(super) fn unmeasured(&self, policy: &Compaction, now: u64) -> Range<SeqNum> {
+    pub(super) fn unmeasured(&self, policy: &Compaction, ages: &Ages, now: u64) -> Range<SeqNum> {
         let start = self.measured_end();
-        let older = |marks: &[Mark], period| marks.iter().rfind(|it| it.expiry(period) <= now).map_or(0, |it| it.end);
-        let rolled = older(&self.spared.appended, self.spared_age()).max(self.spared.sizes.rolled);
+        let older = |period: Duration| match ages.end_of_older(now.cast_signed(), millis(period)) {
+            _ if period.is_zero() => self.end,
+            end => end.map_or(0, SeqNum::to_raw).min(self.end),
+        };
+        let rolled = older(self.spared_age()).max(self.spared.sizes.rolled);
         planted_bug!(SegmentIsNotSpared => let rolled = u64::MAX);
-        SeqNum::from_raw(start)..SeqNum::from_raw(older(&self.appended, policy.min_lag).min(rolled).max(start))
+        SeqNum::from_raw(start)..SeqNum::from_raw(older(policy.min_lag).min(rolled).max(start))
     }
 
     pub(super) fn add_dirty(&mut self, records: u64, bytes: u64, now: u64) {
@@ -275,7 +279,7 @@ impl Progress {
                 return true;
             }
         }
-        bytes >= SMALL_BYTES && bytes * 100 >= (bytes + self.last.bytes) * u64::from(policy.dirty_percent)
+        bytes >= limit!(SMALL_BYTES) && bytes * 100 >= (bytes + self.last.bytes) * u64::from(policy.dirty_percent)
     }
 
     /// When a pass is due although the color is not dirty enough.
@@ -289,7 +293,7 @@ impl Progress {
                 || obsolete >= self.last.bytes / TOLERATED_PART
                 || self.bound.is_some() && self.compacted().is_none();
             if is_worthwhile {
-                times.push(dirty.latest + QUIET);
+                times.push(dirty.latest + limit!(QUIET));
             }
             let wait = cost.saturating_mul(if is_worthwhile { 20 } else { 1000 });
             times.push(dirty.since + wait.clamp(MIN_WAIT, MAX_WAIT));
@@ -325,15 +329,15 @@ impl Progress {
         self.cleaned.retain(|mark| !mark.covers(tombstone.to_raw()));
     }
 
-    /// Ends a round whose removals are all committed.
-    pub(super) fn end_round(&mut self, policy: &Compaction, mut pass: Pass, now: u64) {
+    /// Ends a round whose removals were all committed by the time `swept_by`.
+    pub(super) fn end_round(&mut self, policy: &Compaction, mut pass: Pass, now: u64, swept_by: u64) {
         if pass.mapped < pass.end {
             self.pass = Some(pass);
             return;
         }
         let except = std::mem::take(&mut pass.blocked);
         let end = except.get(MAX_EXCEPTIONS).copied().unwrap_or(pass.end);
-        Mark { at: now, end, except }.add_to(&mut self.cleaned, policy.delete_retention);
+        Mark { at: swept_by, end, except }.add_to(&mut self.cleaned, policy.delete_retention);
         self.last = pass;
         self.finished = now;
         self.passes += 1;

@@ -25,6 +25,7 @@ struct Log {
     max_bytes: Option<u64>,
     /// The time and size of every append.
     appends: BTreeMap<SeqNum, (u64, u64)>,
+    ages: Ages,
     now: u64,
     tail: SeqNum,
     /// Each with the time of its append.
@@ -49,6 +50,7 @@ impl Log {
     fn append(&mut self, record: Record) -> SeqNum {
         let number = self.tail;
         self.tail = number.above();
+        self.ages.stamp(self.now.cast_signed(), self.tail);
         apply(&mut self.table, &self.policy, number, &record);
         if let Some(key) = self.policy.key(&record) {
             self.keys.entry(key.to_vec()).or_default().0.insert(number);
@@ -116,7 +118,8 @@ impl Cleaner {
                 max_bytes: log.max_bytes,
                 now: log.now,
             };
-            let mut turn = Turn::new(log.policy.clone(), self.progress.clone(), seen, 7, self.max_keys);
+            let mut turn =
+                Turn::new(log.policy.clone(), self.progress.clone(), seen, log.ages.clone(), 7, self.max_keys);
             let step = turn.step(log.now);
             self.turn = Some((turn, step));
             return Ok(());
@@ -140,6 +143,10 @@ impl Cleaner {
                 log.remove(removal.ranges.pop().unwrap())?;
                 !removal.ranges.is_empty()
             }
+            Step::ReadClock => {
+                turn.on_clock(log.now);
+                false
+            }
             Step::Done(progress) => {
                 self.progress = mem::take(&mut **progress);
                 self.turn = None;
@@ -161,7 +168,7 @@ impl Cleaner {
             while self.turn.is_some() {
                 self.advance(log)?;
             }
-            match self.progress.deadline(&log.policy) {
+            match self.progress.deadline(&log.policy, &log.ages) {
                 Some(at) if at <= until => log.now = log.now.max(at),
                 _ => return Ok(()),
             }
@@ -241,7 +248,7 @@ fn simulate(seed: u64) -> Verdict {
     cleaners[0].run_for(&mut log, 1 << 30)?;
     readers.iter_mut().try_for_each(|reader| reader.read(&log, usize::MAX))?;
     require(log.keys.values().map(|(left, _)| left.len()).sum::<usize>() == log.table.len(), "obsolete records stay")?;
-    require(cleaners[0].progress.deadline(&log.policy).is_none(), "a clean color has a deadline")
+    require(cleaners[0].progress.deadline(&log.policy, &log.ages).is_none(), "a clean color has a deadline")
 }
 
 #[test]

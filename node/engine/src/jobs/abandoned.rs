@@ -1,19 +1,25 @@
-//! Decides how a server finishes the atomic appends that their clients have abandoned.
+//! Finishes the atomic appends that their clients have abandoned.
 //!
 //! A [`Sweeper`] looks at one member now and then, and plans work for what it has seen twice. Time affects only when
 //! that happens. Any number of sweepers may run, on stale members too, and stop at any point.
 //!
 //! A commit does not name its parts, so a [`Sweep`] forgets it only if no shard has a pending one (I8). All parts were
-//! acknowledged before the commit, so they precede any entry that is written after the plan. The driver must therefore
-//! list the shards after the plan, and ask a member for its parts only after that has applied the [`Sweep::barrier`].
+//! acknowledged before the commit, so they precede any entry that is written after the plan. The shards are therefore
+//! listed after the plan, and a member is asked for its parts only after that has applied the [`Sweep::barrier`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use flexlog_protocol::limits::SESSION_IDLE_MICROS;
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::limits::{MAX_DECISIONS, SESSION_IDLE_MICROS};
 use flexlog_protocol::{Color, Note, SessionId, ShardId, Time, Token};
 use flexlog_replica::Replica;
 
+use super::requests::send_all;
+use super::{Host, Job, JobError, JobRequest, Scope};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The interval between looks, in microseconds. A client that is frozen for less still learns its outcome.
 pub const LOOK_MICROS: u64 = SESSION_IDLE_MICROS;
 /// The interval between looks at the decisions while half of their slots are used.
@@ -31,6 +37,74 @@ pub struct Plan {
     pub commits: BTreeSet<Token>,
     /// Parts on this shard, ascending, to resolve as a reader would.
     pub parts: Vec<Part>,
+}
+
+/// The shards of the cluster, as a client with a node's rights reaches them.
+#[expect(async_fn_in_trait, reason = "jobs stay on their server's thread")]
+pub trait Shards {
+    /// All shards that the metadata has now.
+    async fn list(&self) -> Result<Vec<ShardId>, Failure>;
+    /// Commits notes at a shard, and returns the outcome of each.
+    async fn write(&self, shard: ShardId, notes: &[Note]) -> Result<Vec<bool>, Failure>;
+    /// Whether each of a shard's decisions has committed. Aborts the undecided ones.
+    async fn decide(&self, shard: ShardId, decisions: &[Token]) -> Result<Vec<bool>, Failure>;
+    /// The pending parts of a shard, including all that were acknowledged before this call.
+    async fn pending_parts(&self, shard: ShardId) -> Result<Vec<Part>, Failure>;
+}
+
+impl Plan {
+    /// Finishes the commits and parts of the shard `own`. Whatever fails is in a later plan again.
+    ///
+    /// # Errors
+    /// The first failure. The other work is done all the same.
+    pub async fn finish(self, own: ShardId, shards: &impl Shards) -> Result<(), Failure> {
+        let mut outcome = Ok(());
+        for of_decider in self.parts.chunk_by(|one, next| one.0.shard == next.0.shard) {
+            outcome = outcome.and(resolve(own, of_decider, shards).await);
+        }
+        let resolved = sweep(own, self.commits, shards).await?;
+        sweep(own, resolved, shards).await.and(outcome)
+    }
+}
+
+/// Returns the commits that had pending parts.
+async fn sweep(own: ShardId, commits: BTreeSet<Token>, shards: &impl Shards) -> Result<BTreeSet<Token>, Failure> {
+    if commits.is_empty() {
+        return Ok(commits);
+    }
+    let all = shards.list().await?;
+    let mut sweep = Sweep::new(commits, all.iter().copied());
+    for shard in all {
+        let parts = shards.pending_parts(shard).await?;
+        shards.write(shard, &sweep.on_parts(shard, parts)).await?;
+    }
+    let commits = shards.write(own, &sweep.finish()).await?.len();
+    tracing::info!(shard = %own, commits, "forgot the commits of abandoned atomic appends");
+    Ok(sweep.needed)
+}
+
+/// Resolves parts whose decisions are all on one shard.
+async fn resolve(own: ShardId, parts: &[Part], shards: &impl Shards) -> Result<(), Failure> {
+    let decisions = Vec::from_iter(parts.iter().map(|(decision, _)| *decision));
+    let outcomes = shards.decide(decisions[0].shard, &decisions).await?;
+    let note = |(&(decision, color), commit)| Note::Resolve { color, decision, commit };
+    shards.write(own, &Vec::from_iter(parts.iter().zip(outcomes).map(note))).await.map(drop)
+}
+
+impl<H: Host + Shards> Job<H> for Sweeper {
+    const NAME: &'static str = "abandoned-appends";
+    const SCOPE: Scope = Scope::FirstMember;
+
+    async fn turn(&mut self, host: &H) -> Result<Duration, JobError> {
+        let planned = host.engine().current_member().map(|member| (member.shard(), self.plan(host.now(), member)));
+        let Some((shard, plan)) = planned else { return Ok(CHECK_EVERY) };
+        if !plan.sessions.is_empty() {
+            tracing::info!(%shard, sessions = plan.sessions.len(), "closing sessions that hold many decisions");
+            send_all(host, plan.sessions.iter().copied().map(JobRequest::CloseSession).collect());
+        }
+        plan.finish(shard, host).await.map_err(|why| format!("cannot finish abandoned atomic appends: {why}"))?;
+        Ok(CHECK_EVERY)
+    }
 }
 
 /// What the last look has found.
@@ -58,6 +132,12 @@ pub struct Sweeper {
     /// Each with whether its session is open.
     decisions: Seen<(Token, bool)>,
     parts: Seen<Part>,
+}
+
+impl Default for Sweeper {
+    fn default() -> Self {
+        Self::new(MAX_DECISIONS)
+    }
 }
 
 impl Sweeper {
@@ -108,6 +188,7 @@ impl Sweeper {
 #[derive(Debug)]
 pub struct Sweep {
     commits: BTreeSet<Token>,
+    /// The commits with a pending part. Only a later sweep may forget them.
     needed: BTreeSet<Token>,
     unanswered: BTreeSet<ShardId>,
 }
@@ -137,12 +218,6 @@ impl Sweep {
             }
         }
         notes
-    }
-
-    /// The commits with a pending part. Only a later sweep may forget them.
-    #[must_use]
-    pub fn needed(&self) -> &BTreeSet<Token> {
-        &self.needed
     }
 
     /// The notes for the shard of the commits. There are none unless all shards have answered.

@@ -13,28 +13,25 @@
 //!
 //! It has no persistent state: after a restart it scans each color with keys once, and then whenever it is trimmed. Those
 //! whose keys may expire are scanned in turns, a bounded number each second unless that frees keys.
-//! Ages come from the time index, which errs towards keeping.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
-use std::mem;
-use std::num::NonZeroU64;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
-use flexlog_engine::OWN;
-use flexlog_protocol::api::{Answer, Request, RequestId};
+use flexlog_planted::planted_bug;
 use flexlog_protocol::quota::{
     EXPIRED_KEYS_TAG, INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX,
 };
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{Color, Note, SeqNum, Tag};
+use flexlog_protocol::{Color, Note, SeqNum, Tag, Time, limit};
 use flexlog_replica::Replica;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::engine::Engine;
-use crate::logging;
+use super::{ColorSettings, Host, Job, JobError, JobRequest, Scope, Settings, call_all};
 
-/// The id of the sweeper's requests. The enforcer uses color ids, which never get this high.
-const ID: RequestId = RequestId::MAX;
+const PLAN_EVERY_MILLIS: u64 = 1000;
+/// The interval between batches while scans remain.
+const BATCH_EVERY: Duration = Duration::from_millis(50);
 /// The most tags, colors and requests for a release in one batch.
 const MAX_TAGS: usize = MAX_RELEASED_TAGS;
 const MAX_COLORS: usize = 256;
@@ -98,9 +95,9 @@ impl Reason {
     }
 }
 
-/// The progress of the scans for spent keys.
+/// The job, with the progress of its scans.
 #[derive(Debug, Default)]
-pub(crate) struct Sweeper {
+pub struct KeyExpiry {
     /// The colors that may have tags to free, in order and as a set.
     scans: VecDeque<Color>,
     queued: FxHashSet<Color>,
@@ -111,47 +108,57 @@ pub(crate) struct Sweeper {
     next_of_all: Option<Color>,
     /// Whether a scan has found tags since the last turn.
     has_found: bool,
-    /// The colors' key lifetimes, in seconds.
-    pub(crate) lifetimes: FxHashMap<Color, NonZeroU64>,
-    pub(crate) compacted: FxHashSet<Color>,
     plans: u64,
+    next_plan: Time,
     /// Whether slots are short, as of the last plan.
     is_short: bool,
     /// The cluster's level.
-    pub(crate) level: u32,
-    unanswered: usize,
+    level: u32,
 }
 
-impl Sweeper {
-    pub(crate) fn is_idle(&self) -> bool {
-        self.scans.is_empty()
-    }
+impl<H: Host> Job<H> for KeyExpiry {
+    const NAME: &'static str = "key-expiry";
+    const SCOPE: Scope = Scope::FirstMember;
 
-    pub(crate) fn set_lifetime(&mut self, color: Color, lifetime: Option<NonZeroU64>) {
-        match lifetime {
-            Some(seconds) => self.lifetimes.insert(color, seconds),
-            None => self.lifetimes.remove(&color),
-        };
-    }
-
-    /// Plans a scan of the colors that were `trimmed`, and takes a turn. `member` is `None` if another server sweeps.
-    pub(crate) fn plan(&mut self, member: Option<&Replica>, trimmed: FxHashSet<Color>) {
-        let Some(member) = member else {
-            *self = Self {
-                unanswered: self.unanswered,
-                lifetimes: mem::take(&mut self.lifetimes),
-                compacted: mem::take(&mut self.compacted),
-                ..Self::default()
+    async fn turn(&mut self, host: &H) -> Result<Duration, JobError> {
+        let (now, plan_every) = (host.now(), limit!(PLAN_EVERY_MILLIS));
+        self.level = host.level();
+        let requests = {
+            let mut engine = host.engine();
+            let (Some(member), growth) = engine.member_and_growth() else {
+                *self = Self::default();
+                return Ok(Duration::from_millis(plan_every));
             };
-            return;
+            let settings = host.state().settings.borrow();
+            if self.next_plan <= now {
+                self.next_plan = now.after(plan_every * 1000);
+                self.plan(member, &settings, growth.take_trimmed());
+            }
+            let mut timeline = host.state().timeline.borrow_mut();
+            self.sweep(member, &settings, |color, secs| timeline.older_than(member, now, color, secs))
         };
-        trimmed.into_iter().filter(|color| member.has_had_keys(*color)).for_each(|color| self.queue(color));
+        if let Err(why) = call_all(host, requests).await {
+            self.next_of_all.get_or_insert_default();
+            return Err(format!("cannot free idempotency keys: {why}").into());
+        }
+        Ok(if self.scans.is_empty() { Duration::from_micros(self.next_plan.0 - now.0) } else { BATCH_EVERY })
+    }
+}
+
+impl KeyExpiry {
+    /// Plans a scan of the colors that were `trimmed`, and takes a turn.
+    fn plan(&mut self, member: &Replica, settings: &Settings, trimmed: BTreeSet<Color>) {
+        for color in trimmed {
+            if member.has_had_keys(color) {
+                self.queue(color);
+            }
+        }
         self.is_short = member.tag_fill_percent() >= SHORT_PERCENT;
         if self.plans.is_multiple_of(SCAN_ALL_EVERY) {
             self.next_of_all.get_or_insert_default();
         }
         self.plans += 1;
-        self.take_turn(member);
+        self.take_turn(member, settings);
     }
 
     fn queue(&mut self, color: Color) {
@@ -159,13 +166,13 @@ impl Sweeper {
     }
 
     /// Queues the next colors of both passes.
-    fn take_turn(&mut self, member: &Replica) {
+    fn take_turn(&mut self, member: &Replica, settings: &Settings) {
         self.has_found = false;
         if let Some(from) = self.next_of_all {
             self.next_of_all = self.queue_some(member.key_history(from));
         }
-        if self.is_short || !self.lifetimes.is_empty() {
-            let expires = |color| (color, self.is_short || self.lifetimes.contains_key(&color));
+        if self.is_short || settings.has_lifetimes() {
+            let expires = |color| (color, self.is_short || settings.get(color).key_lifetime.is_some());
             let colors = Vec::from_iter(member.keyed_colors(self.next_expiring).take(MAX_LOOKS + 1).map(expires));
             self.next_expiring = self.queue_some(colors.into_iter()).unwrap_or_default();
         }
@@ -185,11 +192,13 @@ impl Sweeper {
         None
     }
 
-    /// The age in seconds at which tags of `color` are released for this reason, if they are.
-    fn max_age(&self, color: Color, reason: Reason) -> Option<u64> {
-        let of_pins = self.compacted.contains(&color).then_some(PRODUCER_IDLE_SECS);
+    /// The age in seconds at which a color's tags are released for this reason, if they are.
+    fn max_age(&self, settings: &ColorSettings, reason: Reason) -> Option<u64> {
+        let of_pins = settings.policy.is_some().then_some(PRODUCER_IDLE_SECS);
+        let lifetime = settings.key_lifetime.map(u64::from);
+        planted_bug!(KeysExpireEarly => let lifetime = lifetime.map(|secs| secs / 2));
         match reason {
-            Reason::ExpiredKey => self.lifetimes.get(&color).map(|seconds| seconds.get()).or(of_pins),
+            Reason::ExpiredKey => lifetime.or(of_pins),
             Reason::IdleProducer if self.is_short => Some(PRODUCER_IDLE_SECS),
             Reason::IdleProducer => of_pins,
             _ => None,
@@ -209,11 +218,14 @@ impl Sweeper {
         (done < Some(upto)).then_some(Note::TrimTag { color, tag, upto, forget: false })
     }
 
-    /// Frees the next batch of tags, once the previous batch is answered. `older_than` gives a number up to which a
-    /// color's records have at least an age in seconds.
-    pub(super) fn sweep(&mut self, engine: &mut Engine, mut older_than: impl FnMut(Color, u64) -> Option<SeqNum>) {
-        let Some(member) = engine.current_member().filter(|_| self.unanswered == 0) else { return };
-        let shard = member.shard();
+    /// The requests that free the next batch of tags. `older_than` gives a number up to which a color's records have at
+    /// least an age in seconds.
+    fn sweep(
+        &mut self,
+        member: &Replica,
+        settings: &Settings,
+        mut older_than: impl FnMut(Color, u64) -> Option<SeqNum>,
+    ) -> Vec<JobRequest> {
         let mut requests = Vec::new();
         let mut selected = 0;
         let mut releases = 0;
@@ -230,7 +242,7 @@ impl Sweeper {
                         let point = member.trim_point(color).filter(may_have);
                         point.and_then(|point| Some(older_than(color, PRODUCER_RETRY_SECS)?.min(point)))
                     }
-                    _ => self.max_age(color, reason).and_then(|age| older_than(color, age)),
+                    _ => self.max_age(settings.get(color), reason).and_then(|age| older_than(color, age)),
                 };
                 let Some(upto) = upto else { continue };
                 let from = reached.as_ref().map_or(&[][..], |tag| tag.as_bytes());
@@ -247,18 +259,19 @@ impl Sweeper {
                 selected += tags.len();
                 if matches!(reason, Reason::Trimmed | Reason::TrimmedProducer) {
                     let notes = tags.into_iter().map(|tag| Note::TrimTag { color, tag, upto, forget: true });
-                    requests.extend(notes.map(|note| Request::Note { id: ID, shard, note }));
+                    requests.extend(notes.map(JobRequest::Note));
                 } else {
-                    requests.push(Request::ReleaseTags { id: ID, color, tags, upto });
+                    requests.push(JobRequest::ReleaseTags { color, tags, upto });
                     releases += 1;
                 }
                 self.has_found = true;
                 break;
             }
             if is_finished {
-                let expired = self.max_age(color, Reason::ExpiredKey).and_then(|age| older_than(color, age));
+                let expired =
+                    self.max_age(settings.get(color), Reason::ExpiredKey).and_then(|age| older_than(color, age));
                 if let Some(note) = self.trim_of_expired_keys(member, color, expired) {
-                    requests.push(Request::Note { id: ID, shard, note });
+                    requests.push(JobRequest::Note(note));
                     selected += 1;
                 }
             }
@@ -267,32 +280,17 @@ impl Sweeper {
             }
         }
         self.reached.retain(|(color, _), _| self.queued.contains(color));
-        if self.has_found && self.is_idle() {
-            self.take_turn(member);
+        if self.has_found && self.scans.is_empty() {
+            self.take_turn(member, settings);
         }
-        self.unanswered = requests.len();
-        for request in requests {
-            engine.request(OWN, request);
-        }
-    }
-
-    /// Consumes an answer to one of the sweeper's requests, and returns any other.
-    pub(super) fn answered(&mut self, answer: Answer) -> Option<Answer> {
-        match answer {
-            Answer::Noted { id: ID, .. } => {}
-            Answer::Failed { id: ID, why, .. } => {
-                logging::debug!(%why, "cannot free an idempotency key now; will retry");
-                self.next_of_all.get_or_insert_default();
-            }
-            other => return Some(other),
-        }
-        self.unanswered = self.unanswered.saturating_sub(1);
-        None
+        requests
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::num::NonZeroU64;
+
     use super::*;
 
     #[test]
@@ -322,9 +320,9 @@ mod tests {
     #[test]
     fn producers_expire_only_while_slots_are_short() {
         let ages = |is_short, lifetime| {
-            let mut sweeper = Sweeper { is_short, ..Sweeper::default() };
-            sweeper.set_lifetime(Color(1), NonZeroU64::new(lifetime));
-            [Reason::ExpiredKey, Reason::IdleProducer].map(|reason| sweeper.max_age(Color(1), reason))
+            let job = KeyExpiry { is_short, ..KeyExpiry::default() };
+            let settings = ColorSettings { key_lifetime: NonZeroU64::new(lifetime), ..ColorSettings::default() };
+            [Reason::ExpiredKey, Reason::IdleProducer].map(|reason| job.max_age(&settings, reason))
         };
         assert_eq!(ages(false, 5), [Some(5), None]);
         assert_eq!(ages(true, 0), [None, Some(86_400)]);
@@ -333,7 +331,7 @@ mod tests {
     #[test]
     fn a_turn_is_bounded_and_the_turns_reach_every_color_once() {
         for (count, every) in [(3000, 1), (30_000, 1), (30_000, 50)] {
-            let (mut sweeper, mut scanned, mut next) = (Sweeper::default(), Vec::new(), Some(Color(0)));
+            let (mut sweeper, mut scanned, mut next) = (KeyExpiry::default(), Vec::new(), Some(Color(0)));
             while let Some(Color(from)) = next {
                 let mut colors = (from..count).map(|color| (Color(color), color % every == 0));
                 next = sweeper.queue_some(&mut colors);
@@ -346,12 +344,12 @@ mod tests {
 
     #[test]
     fn only_in_a_compacted_color_do_keys_and_producers_expire_by_default() {
-        let mut sweeper = Sweeper::default();
-        sweeper.compacted.insert(Color(1));
+        let job = KeyExpiry::default();
+        let mut compacted = ColorSettings { policy: Some("".into()), ..ColorSettings::default() };
         for reason in [Reason::ExpiredKey, Reason::IdleProducer] {
-            assert_eq!([1, 2].map(|color| sweeper.max_age(Color(color), reason)), [Some(86_400), None]);
+            assert_eq!([&compacted, &ColorSettings::default()].map(|it| job.max_age(it, reason)), [Some(86_400), None]);
         }
-        sweeper.set_lifetime(Color(1), NonZeroU64::new(5));
-        assert_eq!(sweeper.max_age(Color(1), Reason::ExpiredKey), Some(5));
+        compacted.key_lifetime = NonZeroU64::new(5);
+        assert_eq!(job.max_age(&compacted, Reason::ExpiredKey), Some(5));
     }
 }

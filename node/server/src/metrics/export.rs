@@ -90,6 +90,24 @@ fn process(families: &mut Families, view: &View, report: &Report, snapshot: &Sna
         let help = "Requests other than appends that failed.";
         families.with(&[name, ("reason", reason)]).counter("flexlog_request_failures_total", help, count.get());
     }
+    for job in &snapshot.jobs {
+        let mut out = families.with(&[name, ("task", &job.name)]);
+        out.gauge(
+            "flexlog_job_failures",
+            "Failed turns of a job since its last successful one.",
+            u64::from(job.failures),
+        );
+        if let Some(micros) = job.success_ago_micros {
+            out.gauge(
+                "flexlog_job_success_age_seconds",
+                "Time since a job's last successful turn.",
+                micros / 1_000_000,
+            );
+        }
+        if let Some(micros) = job.error_ago_micros {
+            out.gauge("flexlog_job_error_age_seconds", "Time since a job's last failed turn.", micros / 1_000_000);
+        }
+    }
     for link in &snapshot.links {
         let mut out = families.with(&[name, ("peer", &link.name)]);
         out.gauge("flexlog_link_up", "Whether there is a connection to the peer.", link.is_up);

@@ -66,8 +66,6 @@ pub(crate) struct CompactionStats {
     pub(crate) failing: u64,
     pub(crate) passes: u64,
     pub(crate) removed_records: u64,
-    /// For `flexlog status`. It names a color, so no route without a token shows it.
-    pub(crate) warning: Option<String>,
 }
 
 /// A server's counters, histograms and latest snapshot. Only the server's thread writes them.
@@ -178,6 +176,7 @@ pub(crate) struct Snapshot {
     pub(crate) is_certificate_expiring: bool,
     /// Its replicas whose archived files are missing or cut.
     pub(crate) lacking_objects: Vec<ReplicaId>,
+    pub(crate) jobs: Vec<flexlog_protocol::api::JobStatus>,
 }
 
 impl Snapshot {
@@ -196,6 +195,7 @@ impl Snapshot {
             has_certificate_warning: false,
             is_certificate_expiring: false,
             lacking_objects: Vec::new(),
+            jobs: Vec::new(),
         }
     }
 

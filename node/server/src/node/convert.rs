@@ -3,14 +3,14 @@
 //! | step | after a crash, the folder |
 //! |---|---|
 //! | lock the metadata, and check every replica | is unchanged |
-//! | copy each shard's retention files to its replicas | still opens with `flexlog up` |
+//! | copy each shard's retention file to its replicas | still opens with `flexlog up` |
 //! | convert the metadata, starting with its format | opens only with `--convert`, which repeats the steps |
 //! | write the node's identity | is a node's |
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use flexlog_protocol::{ClusterId, ShardId, disk};
+use flexlog_protocol::{ClusterId, disk};
 use flexlog_replica::Replica;
 use flexlog_storage_pm::inspect::{self, InspectError, Superblock};
 use flexlog_tree_config::operations::{self, Tree};
@@ -22,9 +22,8 @@ use super::folder::{Identity, replicas_in, unwritable};
 use crate::error::StartError;
 use crate::logging;
 use crate::options::{FIRST_SHARD, Options as Storage, SsdPlace};
-use crate::retention::enforcer::anchor_file;
-use crate::retention::file as retention_file;
 use crate::rollback::is_missing;
+use crate::server::retention_file;
 use crate::stores::{self, replica_folder};
 
 /// The next step for a replica that cannot be used.
@@ -58,7 +57,7 @@ pub(super) async fn convert(options: &Options, address: &str) -> Result<(), Star
     }
 
     for record in &tree.replicas {
-        copy_retention_files(storage, record)?;
+        copy_retention_file(storage, record)?;
     }
     let mut identity = Identity::new(options.name.as_deref().unwrap_or(address), address);
     nodes::convert(&metadata, &options.record(&identity.name, address)).await?;
@@ -66,9 +65,9 @@ pub(super) async fn convert(options: &Options, address: &str) -> Result<(), Star
     identity.voters = operations::cluster(&metadata).await?.map(|record| record.voters()).unwrap_or_default();
     key.of_process(directory, true).observe_level(tree.level());
     identity.write(directory)?;
-    for file in tree.shards.iter().flat_map(|record| retention_files(storage, record.shard)) {
+    for record in &tree.shards {
         // A file that stays is merely unused.
-        let _ = fs::remove_file(file);
+        let _ = retention_file::remove(&storage.retention_file(record.shard));
     }
     logging::warn!("{} was converted: it is now the folder of node '{}'", directory.display(), identity.name);
     Ok(())
@@ -154,36 +153,26 @@ fn is_registered(record: &ReplicaRecord, found: &Superblock) -> bool {
     found.replica == record.replica && is_current
 }
 
-/// The files in which a server keeps the ages of a shard's records.
-fn retention_files(storage: &Storage, shard: ShardId) -> [PathBuf; 3] {
-    let file = storage.retention_file(shard);
-    [anchor_file(&file), retention_file::journal_file(&file), file]
-}
-
-/// Gives a replica its own copy of its shard's retention files, so that its records keep their ages.
-fn copy_retention_files(storage: &Storage, record: &ReplicaRecord) -> Result<(), StartError> {
+/// Gives a replica its own copy of its shard's retention file, so that its records keep their ages.
+fn copy_retention_file(storage: &Storage, record: &ReplicaRecord) -> Result<(), StartError> {
     let folder = replica_folder(&storage.directory, record.replica);
-    if is_missing(&folder) {
+    let (from, to) = (storage.retention_file(record.shard), Storage::new(&folder).retention_file(FIRST_SHARD));
+    if is_missing(&folder) || is_missing(&from) {
         return Ok(());
     }
-    let targets = retention_files(&Storage::new(&folder), FIRST_SHARD);
-    for (from, to) in retention_files(storage, record.shard).into_iter().zip(targets) {
-        if !is_missing(&from) {
-            fs::read(&from).and_then(|bytes| disk::replace(&to, &bytes)).map_err(|error| unwritable(&to, &error))?;
-        }
-    }
+    fs::read(&from).and_then(|bytes| disk::replace(&to, &bytes)).map_err(|error| unwritable(&to, &error))?;
     disk::sync_folder(&folder).map_err(|error| unwritable(&folder, &error))
 }
 
 #[cfg(test)]
 mod tests {
-    use flexlog_protocol::ReplicaId;
+    use flexlog_protocol::{ReplicaId, ShardId};
     use flexlog_tree_config::record::More;
 
     use super::*;
 
     #[test]
-    fn a_replica_gets_all_retention_files_of_its_shard() {
+    fn a_replica_gets_the_retention_file_of_its_shard() {
         let folder = tempfile::tempdir().unwrap();
         let record = ReplicaRecord {
             replica: ReplicaId(4),
@@ -194,13 +183,8 @@ mod tests {
         };
         let target = replica_folder(folder.path(), record.replica);
         fs::create_dir(&target).unwrap();
-        let extensions = ["json", "journal", "clock"];
-        for extension in extensions {
-            fs::write(folder.path().join(format!("retention-2.{extension}")), extension).unwrap();
-        }
-        copy_retention_files(&Storage::new(folder.path()), &record).unwrap();
-        for extension in extensions {
-            assert_eq!(fs::read_to_string(target.join(format!("retention.{extension}"))).unwrap(), extension);
-        }
+        fs::write(folder.path().join("retention-2.json"), "ages").unwrap();
+        copy_retention_file(&Storage::new(folder.path()), &record).unwrap();
+        assert_eq!(fs::read_to_string(target.join("retention.json")).unwrap(), "ages");
     }
 }

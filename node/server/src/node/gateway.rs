@@ -152,7 +152,7 @@ async fn start(node: &Rc<LocalNode>) -> Result<(), StartError> {
         access: Arc::clone(&access),
         tree,
         stores: Stores::default(),
-        bounds: Vec::new(),
+        settings: Vec::new(),
         deleted,
         candidacy: None,
         mode,

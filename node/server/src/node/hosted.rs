@@ -26,7 +26,7 @@ use crate::error::StartError;
 use crate::links::Peer;
 use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
-use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, bounds_of, revision};
+use crate::server::{Candidacy, Dialer, Directory, Mode, Opened, Peers, Server, revision, settings_of};
 use crate::start;
 use crate::stores::{Sources, Stores, is_damage, is_environmental, lacks_space, replica_folder};
 use crate::threads::ThreadContext;
@@ -177,7 +177,7 @@ impl HostedServer {
         }
         // A color may have been deleted while the store was being opened.
         self.catch_up(&*metadata).await?;
-        let bounds = bounds_of(&*local, shard).await?;
+        let settings = settings_of(&*local, shard).await?;
         let deleted = operations::tombstones(&*local).await?;
         let transport = self.connector.transport.clone();
         let links = links(&tree, here, transport.clone(), self.connector.key.clone(), cluster);
@@ -189,7 +189,7 @@ impl HostedServer {
             candidacy: Some(self.candidacy(&tree)),
             tree,
             stores,
-            bounds,
+            settings,
             deleted,
             mode: Mode::Hosted {
                 peers: Peers::new(links, revision),

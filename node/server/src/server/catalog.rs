@@ -1,6 +1,6 @@
 //! The catalog: this server's copy of the tree, and its access to the colors in the metadata.
 
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -69,6 +69,8 @@ pub(super) struct Catalog {
     local: Arc<dyn Metadata>,
     finder: Finder,
     tree: RefCell<Tree>,
+    /// The level in `tree`, which each run of the engine needs.
+    level: Cell<u32>,
     /// The shard of a replica's process or of a shard's thread. Other servers have no records, or those of all colors.
     shard: Option<ShardId>,
     /// Colors that are known to be served here.
@@ -97,6 +99,7 @@ impl Catalog {
             metadata,
             local,
             finder,
+            level: Cell::new(tree.level()),
             tree: RefCell::new(tree),
             shard,
             served: RefCell::default(),
@@ -187,7 +190,13 @@ impl Catalog {
     }
 
     pub(super) fn update_tree<T>(&self, change: impl FnOnce(&mut Tree) -> T) -> T {
-        change(&mut self.tree.borrow_mut())
+        let result = change(&mut self.tree.borrow_mut());
+        self.level.set(self.tree().level());
+        result
+    }
+
+    pub(super) fn level(&self) -> u32 {
+        self.level.get()
     }
 
     /// Whether a color is already known to be served here.

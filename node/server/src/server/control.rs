@@ -19,21 +19,20 @@ use flexlog_tree_config::level::LEVEL;
 use flexlog_tree_config::nodes::{NodeState, Settings};
 use flexlog_tree_config::{Metadata, operations};
 
-use super::ages;
 use super::catalog::{Catalog, color_name};
 use super::decisions::pending_page;
 use super::driver::Driver;
 use super::fence::Fence;
 use super::finalizer::finalize;
+use super::jobs::orphans::OrphanFinder;
+use super::jobs::rebalancer::Rebalancer;
 use super::lost_shards::give_up;
 use super::mode::Mode;
 use super::monitor::Monitor;
 use super::operations::{Transfers, failure, renew, reply};
-use super::orphans::OrphanFinder;
 use super::position::{PositionHolder, witness};
-use super::rebalancer::Rebalancer;
 use super::reconcile::Roster;
-use super::retention::RetentionTask;
+use super::settings::SettingsKeeper;
 use super::topics::Topics;
 
 /// The operations that concern a node rather than one of its servers.
@@ -60,7 +59,7 @@ pub(super) struct ControlHandler {
     pub(super) mode: Rc<Mode>,
     pub(super) holder: Option<Rc<PositionHolder>>,
     pub(super) rebalancer: Rc<Rebalancer>,
-    pub(super) retention: Rc<RetentionTask>,
+    pub(super) settings: Rc<SettingsKeeper>,
     pub(super) monitor: Rc<Monitor>,
     pub(super) orphans: Rc<OrphanFinder>,
 }
@@ -122,7 +121,7 @@ impl ControlHandler {
             Control::Release(names) => reply(operations::release_names(fence, &names).await.map_err(failure)?),
             Control::BeginRestores { run, colors } => reply(transfers.begin_restores(fence, &colors, Some(run)).await?),
             Control::FinishRestores(colors) => {
-                self.retention.on_records(&transfers.finish_restores(&colors).await?);
+                self.settings.on_records(&transfers.finish_restores(&colors).await?);
                 reply(())
             }
 
@@ -147,7 +146,6 @@ impl ControlHandler {
 
             Control::Alarms => reply(self.monitor.alarms()),
             Control::TagLimit => reply(self.driver.engine().replicas().map(Replica::max_tag_slots).min()),
-            Control::Ages { after } => reply(ages::page(&self.retention, after)),
             Control::PendingParts { shard, after } => reply(pending_page(&self.driver.engine(), shard, after)?),
 
             Control::Stores => reply(self.node()?.stores()),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_admin::control::Control;
-use flexlog_engine::abandoned::{Part, Sweep};
+use flexlog_engine::jobs::abandoned::{Part, Sweep};
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::net::{ClientConnection, NodeConnection, in_process};
 use flexlog_protocol::{Color, Note, ShardId, Token};

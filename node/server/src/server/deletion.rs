@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use flexlog_engine::jobs::reaper;
 use flexlog_protocol::Color;
-use flexlog_protocol::api::{Failure, Retention};
+use flexlog_protocol::api::Failure;
 use flexlog_tree_config::operations::DeletedColors;
 use flexlog_tree_config::operations::topics::BATCH;
 use flexlog_tree_config::{ColorRecord, CommitError, Key, Revision};
@@ -15,7 +16,6 @@ use super::catalog::{Catalog, NotServed, metadata_failure};
 use super::driver::Driver;
 use super::mode::Mode;
 use super::predecessor::check_shards_refuse;
-use super::retention::RetentionTask;
 
 /// A color's tombstones, and the revision of their batch.
 type Deleted = (Vec<ColorRecord>, Revision);
@@ -29,30 +29,17 @@ impl Default for DeletionQueue {
     }
 }
 
-/// Applies tombstones to the catalog, the engine and retention together.
+/// Applies tombstones to the catalog, the engine and the jobs together.
 pub(super) struct Deleter {
     queue: Arc<DeletionQueue>,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
-    retention: Rc<RetentionTask>,
 }
 
 impl Deleter {
-    pub(super) fn new(
-        queue: &Arc<DeletionQueue>,
-        driver: &Rc<Driver>,
-        catalog: &Rc<Catalog>,
-        mode: &Rc<Mode>,
-        retention: &Rc<RetentionTask>,
-    ) -> Self {
-        Self {
-            queue: Arc::clone(queue),
-            driver: Rc::clone(driver),
-            catalog: Rc::clone(catalog),
-            mode: Rc::clone(mode),
-            retention: Rc::clone(retention),
-        }
+    pub(super) fn new(queue: &Arc<DeletionQueue>, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
+        Self { queue: Arc::clone(queue), driver: Rc::clone(driver), catalog: Rc::clone(catalog), mode: Rc::clone(mode) }
     }
 
     /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known. Fails with a
@@ -98,29 +85,23 @@ impl Deleter {
     pub(super) fn note_deleted(&self, tombstone: &ColorRecord) -> bool {
         let is_new = self.catalog.mark_deleted(tombstone) && self.driver.engine().has_members();
         if is_new {
-            self.retention.enforcer().reaper.add(tombstone.color);
+            self.driver.jobs().settings.borrow_mut().on_deleted(tombstone.color);
+            self.driver.jobs().wake(reaper::NAME);
         }
         is_new
     }
 
-    /// Like [`Deleter::note_deleted`], for a running server: also ends the color's readers and its retention.
+    /// Like [`Deleter::note_deleted`], for a running server: also ends the color's readers.
     pub(super) fn color_deleted(&self, tombstone: &ColorRecord) {
-        let color = tombstone.color;
-        self.retention.set_labels(color, &flexlog_protocol::Labels::new());
         if self.note_deleted(tombstone) {
-            self.retention.change_bounds(|enforcer, engine| {
-                engine.color_deleted(color);
-                if !enforcer.bounds(color).is_unlimited() {
-                    enforcer.set(engine, color, Retention::default());
-                }
-            });
+            self.driver.step(|engine| engine.color_deleted(tombstone.color));
         }
     }
 
     /// Handles the removal of a tombstone.
     pub(super) fn color_forgotten(&self, color: Color) {
         self.catalog.forget(color);
-        self.retention.enforcer().reaper.remove(color);
+        self.driver.jobs().settings.borrow_mut().on_forgotten(color);
     }
 
     /// Replaces all known tombstones, after the metadata watch has missed changes.

@@ -1,14 +1,18 @@
 //! Owns the engine, and runs it when a timer expires or another thread has finished work for it.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flexlog_engine::jobs::JobState;
+use flexlog_protocol::ages::ClockReading;
 use flexlog_protocol::media::Background;
 use flexlog_protocol::{Incarnation, ShardId, Time, View};
 use flexlog_replica::{ConnId, Miss};
 use flexlog_storage_pm::ssd::with_archive_gate;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Interval, MissedTickBehavior};
@@ -38,7 +42,10 @@ pub(super) struct Driver {
     engine: RefCell<Engine>,
     /// Has the server run the engine, and pass its outputs to the other parts.
     run: Box<dyn Fn()>,
+    jobs: JobState,
     started: Instant,
+    /// See [`clock_id`].
+    clock: u64,
     /// Notified when the engine has more work after its answers are sent.
     unfinished: Notify,
     /// The deadline that the timer waits for.
@@ -57,11 +64,13 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(engine: Engine, run: impl Fn() + 'static) -> Self {
+    pub(super) fn new(engine: Engine, server: &str, run: impl Fn() + 'static) -> Self {
         Self {
             engine: RefCell::new(engine),
             run: Box::new(run),
+            jobs: JobState::default(),
             started: Instant::now(),
+            clock: clock_id(server),
             unfinished: Notify::new(),
             armed: Cell::new(None),
             rearm: Notify::new(),
@@ -73,6 +82,10 @@ impl Driver {
             worker: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
             busy_poll: BusyPoll::from_env(),
         }
+    }
+
+    pub(super) fn jobs(&self) -> &JobState {
+        &self.jobs
     }
 
     pub(super) fn now(&self) -> Time {
@@ -123,9 +136,12 @@ impl Driver {
         self.engine.borrow_mut()
     }
 
-    /// Has the engine process its inputs. Returns the time of this run.
-    pub(super) fn advance(&self, engine: &mut Engine) -> Time {
+    /// Has the engine process its inputs in a cluster of this level. Returns the time of this run.
+    pub(super) fn advance(&self, engine: &mut Engine, level: u32) -> Time {
         let now = self.now();
+        // Unlike `now`, this clock continues across restarts and while the machine is suspended.
+        let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default();
+        engine.set_environment(level, ClockReading { clock: self.clock, millis: uptime.as_millis() as u64 });
         if let Some(poll) = &self.busy_poll {
             poll.extend(now);
         }
@@ -261,6 +277,15 @@ impl Driver {
             self.run();
         }
     }
+}
+
+/// Names this boot of the machine, as this server sees it: clones of one virtual machine share a boot id, but not their
+/// uptime. Without a boot id, the clock counts only while this process runs.
+fn clock_id(server: &str) -> u64 {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    let mut hasher = DefaultHasher::new();
+    (boot.unwrap_or_else(|_| uuid::Uuid::new_v4().to_string()), server).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Takes the engine's events, and calls `change_view` for each requested change from one view to another.

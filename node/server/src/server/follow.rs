@@ -8,6 +8,7 @@ use std::mem;
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_engine::jobs::ColorSettings;
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
@@ -18,11 +19,11 @@ use tokio::time::sleep;
 use super::catalog::Catalog;
 use super::deletion::Deleter;
 use super::driver::Driver;
+use super::jobs::rebalancer::Rebalancer;
 use super::mode::Mode;
 use super::peers::Peers;
 use super::position::PositionHolder;
-use super::rebalancer::Rebalancer;
-use super::retention::{RetentionTask, bounds_of};
+use super::settings::{SettingsKeeper, settings_of};
 use super::throttle::Throttle;
 use crate::links::{Links, Peer};
 use crate::logging;
@@ -79,15 +80,11 @@ async fn check_metadata(catalog: &Catalog, mode: &Mode, driver: &Driver) {
 pub(super) struct Follower {
     /// All changes up to this revision are applied.
     after: Revision,
-    /// The retention limits that this server enforces must be reloaded.
-    stale_bounds: bool,
-    /// Whether the key lifetimes and compaction policies must be read.
-    stale_labels: bool,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
     holder: Option<Rc<PositionHolder>>,
-    retention: Rc<RetentionTask>,
+    settings: Rc<SettingsKeeper>,
     deleter: Rc<Deleter>,
     rebalancer: Rc<Rebalancer>,
 }
@@ -98,19 +95,17 @@ impl Follower {
         catalog: &Rc<Catalog>,
         mode: &Rc<Mode>,
         holder: Option<&Rc<PositionHolder>>,
-        retention: &Rc<RetentionTask>,
+        settings: &Rc<SettingsKeeper>,
         deleter: &Rc<Deleter>,
         rebalancer: &Rc<Rebalancer>,
     ) -> Self {
         Self {
             after: mode.peers().map(Peers::revision).unwrap_or_default(),
-            stale_bounds: false,
-            stale_labels: true,
             driver: Rc::clone(driver),
             catalog: Rc::clone(catalog),
             mode: Rc::clone(mode),
             holder: holder.cloned(),
-            retention: Rc::clone(retention),
+            settings: Rc::clone(settings),
             deleter: Rc::clone(deleter),
             rebalancer: Rc::clone(rebalancer),
         }
@@ -119,13 +114,7 @@ impl Follower {
     /// Watches the metadata for the lifetime of the server, unless that is the cluster's only one.
     pub(super) async fn run(mut self) {
         let mode = Rc::clone(&self.mode);
-        let Some(links) = mode.links() else {
-            while let Err(error) = self.retention.load_labels().await {
-                logging::warn!(%error, "cannot read the labels of the colors; retrying");
-                sleep(RETRY_AFTER).await;
-            }
-            return;
-        };
+        let Some(links) = mode.links() else { return };
         let own = self.mode.shard().and_then(|shard| self.catalog.tree().shard(shard).cloned());
         own.iter().for_each(|record| self.report_view(record));
         let catalog = Rc::clone(&self.catalog);
@@ -147,16 +136,6 @@ impl Follower {
         let mut watch = local.watch(self.after).await?;
         loop {
             self.catalog.set_applied(self.after);
-            // Without its policy, a compacted color's bound on size would remove live keys.
-            if self.stale_labels {
-                self.retention.load_labels().await?;
-                self.stale_labels = false;
-            }
-            if self.stale_bounds {
-                let bounds = bounds_of(local, self.mode.shard()).await?;
-                self.retention.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
-                self.stale_bounds = false;
-            }
             match watch.next().await? {
                 Event::Changes(changes) => {
                     for change in &changes.changes {
@@ -177,9 +156,7 @@ impl Follower {
                     if let Some(record) = operations::cluster(local).await? {
                         self.apply(links, record.into());
                     }
-                    // There are many colors, so only those with a retention are reloaded.
-                    self.stale_bounds = self.mode.shard().is_some();
-                    self.stale_labels = true;
+                    self.settings.set_all(settings_of(local, self.mode.shard()).await?);
                     self.after = revision;
                 }
             }
@@ -209,13 +186,8 @@ impl Follower {
         match value {
             Value::Color(record) if record.is_tombstone() => self.deleter.color_deleted(&record),
             Value::Color(record) => {
-                let is_sampled = self.mode.shard().is_some_and(|shard| record.shards.contains(&shard));
-                if is_sampled {
-                    self.retention.set_labels(record.color, &record.labels());
-                }
-                if is_sampled && self.retention.enforcer().bounds(record.color) != record.retention {
-                    self.retention
-                        .change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));
+                if self.mode.shard().is_some_and(|shard| record.shards.contains(&shard)) {
+                    self.settings.change(record.color, |_| ColorSettings::of(&record));
                 }
             }
             Value::Cluster(record) => {

@@ -33,10 +33,6 @@ impl Lifecycle {
         *self.state.borrow() == State::Starting
     }
 
-    pub(super) fn has_failed(&self) -> bool {
-        matches!(*self.state.borrow(), State::Failed(_))
-    }
-
     /// Waits until the start has ended. The error says why it failed.
     pub(super) async fn started(&self) -> Result<(), String> {
         let mut state = self.state.subscribe();

@@ -12,7 +12,6 @@ use super::control::NodeControl;
 use super::dialer::Dialer;
 use super::handover::Directory;
 use super::peers::Peers;
-use super::retention::trimmed_by;
 use super::siblings::Siblings;
 use crate::links::Links;
 use crate::metadata_host::MetadataHost;
@@ -166,7 +165,10 @@ impl Mode {
         match self {
             Self::Up { .. } => Some(FIRST_SHARD),
             Self::UpShard { siblings, .. } => Some(siblings.own()),
-            _ => trimmed_by(tree, self.replica()?),
+            _ => {
+                let (replica, shard) = self.replica()?;
+                (tree.shard(shard)?.view.members.first() == Some(&replica)).then_some(shard)
+            }
         }
     }
 

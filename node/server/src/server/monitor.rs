@@ -342,6 +342,7 @@ impl Monitor {
             has_certificate_warning: !self.mode.certificate_warnings().is_empty(),
             is_certificate_expiring: self.mode.is_certificate_expiring(),
             lacking_objects: engine.members().iter().filter(lacks_objects).map(Member::id).collect(),
+            jobs: self.driver.jobs().statuses(now),
         }
     }
 

@@ -7,6 +7,7 @@
 //! depend on it.
 
 use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
+use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{Body, Entry, Time};
 
 /// The longest that a message waits for another one, in microseconds.
@@ -75,7 +76,10 @@ impl Piggyback {
 
 /// Whether only local readers wait for an entry's commit. Readers of a wide color may be at another shard.
 fn is_plain(entry: &Entry) -> bool {
-    matches!(&entry.body, Body::Assign(runs) if runs.iter().all(|run| !run.color.is_wide()))
+    match &entry.body {
+        Body::Assign(runs) => runs.iter().all(|run| !run.color.is_wide()),
+        body => matches!(body, Body::Command(Command::Clock(_))),
+    }
 }
 
 fn is_tail_query(message: &NodeMessage) -> bool {

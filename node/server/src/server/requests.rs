@@ -32,7 +32,7 @@ use super::labels::{answer_labels, check_change};
 use super::mode::Mode;
 use super::outbox::Outbox;
 use super::position::PositionHolder;
-use super::retention::RetentionTask;
+use super::settings::SettingsKeeper;
 use super::status::StatusReporter;
 use crate::auxiliary::Auxiliary;
 
@@ -99,11 +99,9 @@ pub(super) struct Dispatcher {
     mode: Rc<Mode>,
     holder: Option<Rc<PositionHolder>>,
     rights: Rc<Rights>,
-    retention: Rc<RetentionTask>,
 }
 
 impl Dispatcher {
-    #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
     pub(super) fn new(
         auxiliary: Auxiliary,
         metadata_requests: MetadataRequests,
@@ -112,7 +110,6 @@ impl Dispatcher {
         mode: &Rc<Mode>,
         holder: Option<&Rc<PositionHolder>>,
         rights: &Rc<Rights>,
-        retention: &Rc<RetentionTask>,
     ) -> Self {
         Self {
             auxiliary: RefCell::new(auxiliary),
@@ -123,7 +120,6 @@ impl Dispatcher {
             mode: Rc::clone(mode),
             holder: holder.cloned(),
             rights: Rc::clone(rights),
-            retention: Rc::clone(retention),
         }
     }
 
@@ -218,7 +214,11 @@ impl Dispatcher {
                     {
                         continue;
                     }
-                    self.dispatch(client, request);
+                    if let Request::Since { id, color, unix_secs } = request {
+                        self.spawn_since(client, id, color, unix_secs).await;
+                    } else {
+                        self.dispatch(client, request);
+                    }
                 }
             }
         }
@@ -274,6 +274,20 @@ impl Dispatcher {
         });
     }
 
+    async fn spawn_since(&self, client: &Rc<Client>, id: RequestId, color: Color, unix_secs: u64) {
+        self.driver.run();
+        // The semaphore is never closed.
+        let Ok(permit) = Arc::clone(&client.metadata_permits).acquire_owned().await else { return };
+        let (driver, client) = (Rc::clone(&self.driver), Rc::clone(client));
+        spawn_local(async move {
+            let found = super::since::since(&driver, color, unix_secs).await;
+            client
+                .outbox
+                .send([found.map_or_else(|why| Answer::failed(id, why), |number| Answer::Since { id, number })]);
+            drop(permit);
+        });
+    }
+
     /// Whether a request would create a color, as far as this process knows.
     async fn is_creation(&self, request: &MetadataRequest) -> bool {
         match request {
@@ -305,9 +319,6 @@ impl Dispatcher {
                     let trimmed = engine.trim_point(color);
                     Answer::Aux { id, value: self.auxiliary.borrow_mut().get_or_set(color, number, set, trimmed) }
                 }
-            }
-            Request::Since { id, color, unix_secs } if engine.has_members() => {
-                Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }
             }
             Request::Tail { id, color } if self.mode.is_only_server() || engine.members().len() > 1 => {
                 match engine.tail_while_blocked(color) {
@@ -390,7 +401,7 @@ pub(super) struct MetadataRequests {
     catalog: Rc<Catalog>,
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
-    retention: Rc<RetentionTask>,
+    settings: Rc<SettingsKeeper>,
     reporter: Rc<StatusReporter>,
 }
 
@@ -400,7 +411,7 @@ impl MetadataRequests {
         catalog: &Rc<Catalog>,
         creator: &Rc<Creator>,
         deleter: &Rc<Deleter>,
-        retention: &Rc<RetentionTask>,
+        settings: &Rc<SettingsKeeper>,
         reporter: &Rc<StatusReporter>,
     ) -> Self {
         Self {
@@ -408,7 +419,7 @@ impl MetadataRequests {
             catalog: Rc::clone(catalog),
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
-            retention: Rc::clone(retention),
+            settings: Rc::clone(settings),
             reporter: Rc::clone(reporter),
         }
     }
@@ -425,9 +436,9 @@ impl MetadataRequests {
                 let definition = Definition { labels: Labels::new(), retention: retention.apply(Retention::default()) };
                 let (mut record, is_new) = self.creator.find_or_create(fence, &name, create, definition, None).await?;
                 if is_new {
-                    self.retention.on_records(slice::from_ref(&record));
+                    self.settings.on_records(slice::from_ref(&record));
                 } else if !retention.is_nothing() {
-                    record = self.retention.set_retention(fence, record.color, retention).await?;
+                    record = self.settings.set_retention(fence, record.color, retention).await?;
                     if record.unfinished().is_some() {
                         self.control.topics.finish(record.color).await?;
                     }
@@ -462,7 +473,7 @@ impl MetadataRequests {
         if record.creator() != Some(creator) {
             return Ok(Answer::Color { id, info: self.catalog.info(record) });
         }
-        self.retention.on_records(slice::from_ref(&record));
+        self.settings.on_records(slice::from_ref(&record));
         Ok(Answer::Created { id, info: self.catalog.info(record) })
     }
 
@@ -480,7 +491,7 @@ impl MetadataRequests {
             if expected.get(POLICY_LABEL) != labels.get(POLICY_LABEL));
         let reply = answer_labels(&self.catalog, &self.creator, fence, request, is_visible).await?;
         // With several servers, each learns of a change from its metadata watch.
-        self.retention.on_labels(&reply.colors);
+        self.settings.on_labels(&reply.colors);
         if changes_policy && let Some((color, _)) = reply.colors.first() {
             self.control.topics.finish(*color).await?;
         }

@@ -138,7 +138,11 @@ impl Siblings {
             }
         }
         warnings.extend(all.values().flat_map(|status| status.warnings.clone()));
-        Status { warnings, ..merged(all.into_values()) }
+        // The shard in which a job fares worst stands for all.
+        let mut jobs = Vec::from_iter(all.values().flat_map(|status| status.jobs.clone()));
+        jobs.sort_by_key(|job| (job.name.clone(), std::cmp::Reverse((job.failures, job.success_ago_micros))));
+        jobs.dedup_by(|next, first| next.name == first.name);
+        Status { warnings, jobs, ..merged(all.into_values()) }
     }
 }
 

@@ -14,9 +14,9 @@ use super::access::Rights;
 use super::catalog::Catalog;
 use super::connections::Connections;
 use super::driver::Driver;
+use super::jobs::orphans::OrphanFinder;
 use super::mode::Mode;
 use super::monitor::Monitor;
-use super::orphans::OrphanFinder;
 use super::position::PositionHolder;
 
 /// Timeout for reading the metadata. The status must be available even while the metadata is unreachable.
@@ -124,7 +124,6 @@ impl StatusReporter {
             Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };
         let tag_warning = self.rights.tag_warning().await;
-        let compaction_warning = self.monitor.report().compaction.lock().warning.clone();
         let acts_for_shard = self.mode.trimmed_shard(&self.catalog.tree()).is_some();
         let kafka_warnings = acts_for_shard.then(|| super::holds::warnings(&self.monitor.report().holds.lock()));
         let engine = self.driver.engine();
@@ -150,11 +149,12 @@ impl StatusReporter {
             colors: cluster.map_or(0, |cluster| cluster.live_colors(unnamed)),
             appends: engine.written().appends,
             shards: self.monitor.shard_statuses(&engine),
+            jobs: self.driver.jobs().statuses(self.driver.now()),
             warnings: (self.mode.certificate_warnings().into_iter())
                 .chain(self.mode.host().into_iter().flat_map(|host| host.warnings()))
                 .chain(self.monitor.advisories())
                 .chain(tag_warning)
-                .chain(compaction_warning)
+                .chain(self.driver.jobs().warnings())
                 .chain(kafka_warnings.unwrap_or_default())
                 .chain(engine.current_member().and_then(flexlog_replica::Replica::gap_warning))
                 .chain(holder.into_iter().flat_map(|holder| holder.roster().drain_warnings(self.mode.is_node())))
@@ -162,7 +162,7 @@ impl StatusReporter {
                 .chain(reservations.iter().filter(|_| holds_root).map(reservation_warning))
                 .chain(engine.replicas().filter_map(flexlog_replica::Replica::page_warning))
                 .chain(engine.archive_warnings())
-                .chain(self.orphans.warning())
+                .chain(holds_root.then(|| self.orphans.warning()).flatten())
                 .chain(engine.location_warnings())
                 .collect(),
         }

@@ -26,7 +26,7 @@ use super::fence::Fence;
 use super::finder::Query;
 use super::labels::check_change;
 use super::operations::failure;
-use super::retention::RetentionTask;
+use super::settings::SettingsKeeper;
 
 /// How long a lookup waits for an unfinished change. After that, the partitions that exist are served.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ pub(super) struct Topics {
     catalog: Rc<Catalog>,
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
-    retention: Rc<RetentionTask>,
+    settings: Rc<SettingsKeeper>,
 }
 
 impl Topics {
@@ -51,15 +51,15 @@ impl Topics {
         catalog: &Rc<Catalog>,
         creator: &Rc<Creator>,
         deleter: &Rc<Deleter>,
-        retention: &Rc<RetentionTask>,
+        settings: &Rc<SettingsKeeper>,
     ) -> Self {
         Self {
-            finisher: Rc::new(Finisher::new(catalog, creator, deleter, retention)),
+            finisher: Rc::new(Finisher::new(catalog, creator, deleter, settings)),
             names: Names(Rc::clone(catalog)),
             catalog: Rc::clone(catalog),
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
-            retention: Rc::clone(retention),
+            settings: Rc::clone(settings),
         }
     }
 
@@ -214,7 +214,7 @@ impl Topics {
     }
 
     async fn apply(&self, first: &ColorRecord) -> Result<(), Failure> {
-        self.retention.on_records(slice::from_ref(first));
+        self.settings.on_records(slice::from_ref(first));
         if first.unfinished().is_some() {
             self.finish(first.color).await?;
         }

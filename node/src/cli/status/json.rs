@@ -107,5 +107,6 @@ fn process(report: &Report, process: &Process) -> Value {
         "away": process.answer.as_ref().err(),
         "uptime_s": status.map(|status| status.uptime_micros as f64 / 1e6),
         "links": status.map(|status| Value::from_iter(status.links.iter().map(link))),
+        "jobs": status.map(|status| Value::from_iter(status.jobs.iter().map(super::jobs::json))),
     )
 }

@@ -76,7 +76,6 @@ fn a_folder_with_rights_and_an_archive_grows_into_three_nodes() {
 
     nodes.restart(0);
     nodes.wait_for_log(0, "was converted");
-    assert!(data.join("replica-4/retention.json").exists());
     nodes.wait_until_settled();
     nodes.add(0);
     nodes.add(0);

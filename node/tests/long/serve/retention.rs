@@ -1,37 +1,21 @@
 //! Bounds on age and size hold while the members of a shard change.
 
-use std::fs;
+use std::time::Duration;
 
-use flexlog_testkit::nodes::{Nodes, Plan};
-use flexlog_testkit::{json_lines, outcome, turn};
-use serde_json::Value;
-
-/// The retention file of a node's only replica, once it has a sample.
-fn saved(nodes: &Nodes, node: usize) -> Option<Value> {
-    let bytes = fs::read(nodes.stores(node).first()?.join("retention.json")).ok()?;
-    serde_json::from_slice(&bytes).ok().filter(|content| oldest(content).is_some())
-}
-
-fn oldest(content: &Value) -> Option<u64> {
-    content["colors"][0][1][0][0].as_u64()
-}
+use flexlog_client::Client;
+use flexlog_testkit::ages::make_old;
+use flexlog_testkit::nodes::Plan;
+use flexlog_testkit::{json_lines, memory_folder, outcome, text, turn};
+use tokio::runtime::Runtime;
 
 #[test]
-fn ages_survive_the_replacement_of_every_node() {
+fn ages_survive_the_replacement_of_every_node_a_move_and_a_restore() {
     let _turn = turn();
-    let nodes = Plan::new(3).start(&["--shards", "1"]);
-    nodes.run(&["color", "create", "events", "--max-age", "3h"]);
+    let nodes = Plan::new(3).start(&["--shards", "2"]);
     nodes.run_with(&["append", "events"], "old\n");
-    nodes.wait_until("every member has a sample", || (0..3).all(|node| saved(&nodes, node).is_some()));
-
-    // Only the last node knows that the record is two hours old.
-    nodes.stop(&[2]);
-    let mut content = saved(&nodes, 2).unwrap();
-    let appended = oldest(&content).unwrap() - 7200;
-    content["colors"][0][1][0][0] = appended.into();
-    fs::write(nodes.stores(2)[0].join("retention.json"), content.to_string()).unwrap();
-    nodes.restart(2);
-    nodes.wait_until_settled();
+    Runtime::new().unwrap().block_on(async {
+        make_old(&Client::connect(nodes.addresses()).await.unwrap(), "events", Duration::from_hours(2)).await;
+    });
     nodes.run_with(&["append", "events"], "new\n");
 
     for node in nodes.all() {
@@ -39,13 +23,25 @@ fn ages_survive_the_replacement_of_every_node() {
         nodes.wipe(node);
         nodes.restart(node);
         nodes.wait_until_settled();
-        nodes.wait_until("the age is copied", || {
-            saved(&nodes, node).is_some_and(|it| oldest(&it) < Some(appended + 60))
-        });
     }
-    assert_eq!(nodes.run(&["tail", "events"]), "old\nnew\n");
-    nodes.run(&["color", "set", "events", "--max-age", "1h"]);
-    nodes.wait_until("only the old record expires", || nodes.run(&["tail", "events"]) == "new\n");
+    let folder = memory_folder();
+    let backup = text(&folder.path().join("backup")).to_owned();
+    nodes.run(&["backup", &backup]);
+    let expires_in_order = || {
+        assert_eq!(nodes.run(&["tail", "events"]), "old\nnew\n");
+        nodes.run(&["color", "set", "events", "--max-age", "1h"]);
+        nodes.wait_until("only the old record expires", || nodes.run(&["tail", "events"]) == "new\n");
+    };
+    nodes.run(&["color", "move", "events", "--width", "2"]);
+    expires_in_order();
+    nodes.run(&["color", "delete", "events", "--yes"]);
+    nodes.run(&["restore", &backup]);
+    expires_in_order();
+
+    let status = json_lines(&nodes.run(&["status", "--json"])).remove(0);
+    let jobs = status["processes"].as_array().unwrap().iter().flat_map(|process| process["jobs"].as_array().unwrap());
+    assert_eq!(jobs.filter(|job| job["name"] == "retention" && job["success_ago_s"].is_number()).count(), 6);
+    assert!(nodes.run(&["status", "--jobs"]).contains("  key-expiry         succeeded "));
 }
 
 #[test]
@@ -71,9 +67,6 @@ fn a_bound_on_size_counts_only_live_records_and_acts_at_once() {
         nodes.wipe(node);
         nodes.restart(node);
         nodes.wait_until_settled();
-        nodes.wait_until("the samples are copied", || {
-            saved(&nodes, node).is_some_and(|it| it["colors"][1][1][0][1] == 0)
-        });
         nodes.run_with(&["append", "large"], &lines(3));
         nodes.wait_until("the bound holds", || count("large") == Some(50.into()));
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use flexlog_client::{Client, Log, ReadOutcome, Record, SeqNum, Tag};
 use flexlog_server::embedded::up;
 use flexlog_server::options::Options;
+use flexlog_testkit::ages::make_old;
 use flexlog_testkit::wait::eventually;
 use flexlog_testkit::{Server, free_addresses, http, json_lines, memory_folder, text};
 
@@ -59,7 +60,7 @@ async fn released_tags_keep_their_records_across_a_restart_and_a_restore() {
 #[tokio::test]
 async fn only_the_keys_of_a_color_with_a_lifetime_expire() {
     let folder = memory_folder();
-    let options = Options { sample_every: Duration::from_millis(50), ..Options::new(folder.path()) };
+    let options = Options::new(folder.path());
     let cluster = up::builder(options).start().unwrap();
     let client = Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
     let keys = tags("idempotency-key:", 3000);
@@ -80,7 +81,7 @@ async fn only_the_keys_of_a_color_with_a_lifetime_expire() {
 #[tokio::test]
 async fn an_expired_key_holds_no_record_whichever_of_trim_and_expiry_comes_first() {
     let folder = memory_folder();
-    let options = Options { sample_every: Duration::from_millis(50), ..Options::new(folder.path()) };
+    let options = Options::new(folder.path());
     let cluster = up::builder(options).start().unwrap();
     let client = Client::builder().connect_with(cluster.ready().connector.clone()).await.unwrap();
     let [ann, bob] = ["ann", "bob"].map(|name| Tag::new(name).unwrap());
@@ -152,23 +153,14 @@ async fn a_crowded_shard_warns_and_releases_the_producers_that_were_idle_for_a_d
     append_tagged(&log, &tags("idempotency-key:", 2100)).await;
     let status = server.run(&["status", "--check"]);
     assert!(status.contains("color 't' has 4200") && status.contains("4200 of 8192 tags"), "{status}");
+    make_old(&Client::connect(&server.address).await.unwrap(), "t", Duration::from_hours(25)).await;
     server.terminate();
 
-    age_time_index(&data, 25 * 3600);
     let server = start();
     let log = topic(&server).await;
     append_tagged(&log, &tags("idempotency-key:kafka:", 1)).await;
     eventually("the idle producers are released", async || log.tags_in_use().await.unwrap() == 2101).await;
     assert!(!server.run(&["status"]).contains("color 't'"));
-}
-
-fn age_time_index(data: &std::path::Path, seconds: u64) {
-    let path = data.join("retention.json");
-    let mut index = json_lines(&std::fs::read_to_string(&path).unwrap()).remove(0);
-    for point in index["points"].as_array_mut().unwrap() {
-        point[0] = (point[0].as_u64().unwrap() - seconds).into();
-    }
-    std::fs::write(path, index.to_string()).unwrap();
 }
 
 #[tokio::test]
@@ -185,7 +177,7 @@ async fn a_trimmed_producer_keeps_its_slots_while_it_may_retry() {
         .await;
         log.trim(log.tail().await.unwrap().below().unwrap()).await.unwrap();
         eventually("only the latest producer has slots", async || log.tags_in_use().await.unwrap() == 2).await;
+        make_old(&Client::connect(&server.address).await.unwrap(), "t", Duration::from_secs(1000)).await;
         server.terminate();
-        age_time_index(&data, 1000);
     }
 }

@@ -311,6 +311,7 @@ fn status() -> Status {
         links: vec![link(Peer::Position(Position(0)), None), link(Peer::Replica(ReplicaId(2)), Some("down".into()))],
         tree: TreeInfo { stale: Some("stale".into()), positions: vec![info], shards: vec![place] },
         warnings: vec!["warning".into()],
+        jobs: Vec::new(),
     }
 }
 

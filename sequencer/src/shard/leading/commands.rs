@@ -201,6 +201,8 @@ impl Leading {
                 return Verdict::Wait;
             }
             Command::Snapshot { .. } => true,
+            Command::Clock(_) => false,
+            Command::ReadClock(_) | Command::SetAges { .. } => self.log.clock.is_some(),
         };
         if is_allowed { Verdict::Write } else { Verdict::Refuse }
     }

@@ -5,11 +5,11 @@
 
 use std::collections::VecDeque;
 
-use flexlog_protocol::api::{Answer, Failure, RequestId, StatsReport};
+use flexlog_protocol::api::{Answer, Failure, StatsReport};
 use flexlog_protocol::{Color, SeqNum};
 use rustc_hash::FxHashMap;
 
-use super::step;
+use crate::jobs::JobRequest;
 
 const MAX_IN_FLIGHT: usize = 32;
 /// A color rests for a second, and for another for each this many requests of its count.
@@ -19,14 +19,13 @@ const RETRY_SECS: u64 = 5;
 
 /// The appended bytes by which a color may exceed `limit` before it is counted at once.
 pub(super) fn slack(limit: u64) -> u64 {
-    step(limit).max(1 << 20)
+    (limit / 64).max(1 << 20)
 }
 
 /// What a count depends on. Trims and removals only lower its result, so they need no new count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Question {
     pub(super) limit: u64,
-    pub(super) is_inherited: bool,
     /// The number above the readable records.
     pub(super) end: SeqNum,
 }
@@ -42,9 +41,8 @@ pub(super) struct Count {
 }
 
 impl Count {
-    /// It differs between colors, and from the ids of the server's other requests.
-    pub(super) fn id(&self) -> RequestId {
-        !self.color.0
+    pub(super) fn request(&self) -> JobRequest {
+        JobRequest::FindExcess { color: self.color, upto: self.question.end, limit: self.question.limit }
     }
 }
 
@@ -65,9 +63,9 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     colors: FxHashMap<Color, State>,
-    /// Each color that is counting is in one of these.
+    /// Each color that is counting is queued, in flight or answered.
     queued: VecDeque<Count>,
-    in_flight: FxHashMap<RequestId, Count>,
+    in_flight: usize,
     answered: Vec<(Count, Answer)>,
 }
 
@@ -95,33 +93,28 @@ impl Counts {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.queued.is_empty() && self.in_flight.is_empty() && self.answered.is_empty()
+        self.queued.is_empty() && self.in_flight == 0 && self.answered.is_empty()
     }
 
     /// The next count to send a request for.
     pub(super) fn next_request(&mut self) -> Option<Count> {
-        if self.in_flight.len() >= MAX_IN_FLIGHT {
+        if self.in_flight >= MAX_IN_FLIGHT {
             return None;
         }
         let mut count = self.queued.pop_front()?;
         count.requests += 1;
-        self.in_flight.insert(count.id(), count);
+        self.in_flight += 1;
         Some(count)
     }
 
-    /// Takes an answer to one of its requests, and returns any other.
-    pub(super) fn answered(&mut self, answer: Answer) -> Option<Answer> {
-        let (Answer::Stats { id, .. } | Answer::Since { id, .. } | Answer::Failed { id, .. }) = answer else {
-            return Some(answer);
-        };
-        let Some(mut count) = self.in_flight.remove(&id) else { return Some(answer) };
+    pub(super) fn on_answer(&mut self, mut count: Count, answer: Answer) {
+        self.in_flight -= 1;
         if let Answer::Stats { report: StatsReport::Counting(end), .. } = answer {
             count.question.end = end;
             self.queued.push_back(count);
         } else {
             self.answered.push((count, answer));
         }
-        None
     }
 
     /// The next count that has ended.
@@ -157,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_long_count_is_repeated_after_a_rest_or_if_the_limit_may_be_exceeded() {
-        let first = Question { limit: 10 << 20, is_inherited: false, end: SeqNum::from_raw(5) };
+        let first = Question { limit: 10 << 20, end: SeqNum::from_raw(5) };
         let longer = Question { end: SeqNum::from_raw(6), ..first };
         for (now, question, staged, is_repeated) in [
             (100, first, 100 << 20, false),
@@ -173,7 +166,7 @@ mod tests {
                     40 => StatsReport::Counted(Tally { bytes: 4 << 20, ..Tally::default() }),
                     _ => StatsReport::Counting(first.end),
                 };
-                assert_eq!(counts.answered(Answer::Stats { id: count.id(), report }), None);
+                counts.on_answer(count, Answer::Stats { id: 1, report });
             }
             assert_eq!(counts.next_outcome(0).unwrap().1, Ok(None));
             assert_eq!(counts.ask(now, Color(1), question, staged), question != first);

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use flexlog_protocol::ages::ShardTime;
 use flexlog_protocol::{Color, SeqNum};
 use rustc_hash::FxHashMap;
 
@@ -17,8 +18,8 @@ pub(super) struct Schedule {
     active: BTreeMap<Color, Option<Progress>>,
     /// The color after which the next round continues.
     cursor: Option<Color>,
-    deadlines: BTreeSet<(u64, Color)>,
-    deadline_of: FxHashMap<Color, u64>,
+    deadlines: BTreeSet<(ShardTime, Color)>,
+    deadline_of: FxHashMap<Color, ShardTime>,
 }
 
 impl Schedule {
@@ -31,7 +32,7 @@ impl Schedule {
     }
 
     /// The next round: at most `limit` active colors, which take turns.
-    pub(super) fn round(&mut self, now: u64, limit: usize) -> Vec<Color> {
+    pub(super) fn round(&mut self, now: ShardTime, limit: usize) -> Vec<Color> {
         while let Some(&(_, color)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.wake(color);
         }
@@ -48,7 +49,7 @@ impl Schedule {
     }
 
     /// Leaves an active color out of the rounds, until the deadline if it has one.
-    pub(super) fn park(&mut self, color: Color, deadline: Option<u64>) {
+    pub(super) fn park(&mut self, color: Color, deadline: Option<ShardTime>) {
         self.active.remove(&color);
         if let Some(at) = deadline {
             self.deadlines.insert((at, color));

@@ -22,6 +22,9 @@ fn redact(status: &mut Status) {
     status.directory.clear();
     status.warnings.clear();
     status.links.clear();
+    for job in &mut status.jobs {
+        job.error.clear();
+    }
     status.tree.stale.iter_mut().for_each(|why| "the metadata does not answer".clone_into(why));
     for replica in status.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
         replica.path.clear();

@@ -18,7 +18,6 @@ use crate::access::caller::{Action, Caller};
 use crate::access::tag_shares::TagShares;
 use crate::engine::Engine;
 use crate::server::requests::Client;
-use crate::server::retention::first_member;
 
 /// The most colors that the warning about tag slots names, and how long it waits for their names.
 const MAX_NAMED: usize = 3;
@@ -117,7 +116,11 @@ impl Rights {
     pub(in crate::server) async fn tag_warning(&self) -> Option<String> {
         let (shard, occupied, limit, colors) = {
             let engine = self.driver.engine();
-            let member = first_member(&engine, &self.mode, &self.catalog.tree()).filter(|member| is_crowded(member))?;
+            let member = self
+                .mode
+                .trimmed_shard(&self.catalog.tree())
+                .and(engine.current_member())
+                .filter(|member| is_crowded(member))?;
             (member.shard(), member.tag_slots(), member.max_tag_slots(), largest_colors(member, MAX_NAMED))
         };
         let deadline = Instant::now() + NAMES_TIMEOUT;

@@ -1,45 +1,39 @@
-//! The task that compacts a shard's colors: it queues those that have changed or are due, and runs their turns.
+//! The job that compacts a shard's colors: it queues those that have changed or are due, and runs their turns.
 //!
 //! Only the server of the view's first member cleans. A turn starts in the short lane, and is repeated in the long one
 //! if it reads too much, so that no large color delays the small ones. Within a lane, tenants take turns.
 
+mod access;
 mod file;
 mod lane;
 mod segment;
-mod turn;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_engine::cleaner::{Compacted, Segment};
+use flexlog_engine::jobs::compaction::{ColorTurn, TurnError};
+use flexlog_engine::jobs::{Host, Job, JobError, Scope, Timeline, retention};
 use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::transfer::Phase;
-use flexlog_protocol::{ClusterId, Color, Compaction, Lsn, SeqNum, ShardId};
+use flexlog_protocol::{Color, Compaction, Lsn, SeqNum, ShardId};
 use flexlog_replica::Replica;
 use flexlog_tree_config::access::composed;
 use flexlog_tree_config::operations::OperationError;
 use futures::future::join_all;
 use tokio::sync::Semaphore;
+use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use self::file::ProgressFile;
+use self::access::{CompactedLog, Logs};
+pub(in crate::server) use self::file::ProgressFile;
 use self::lane::Lane;
-use self::turn::{Job, Runner, TurnError};
-use super::NodeConnector;
-use super::catalog::Catalog;
-use super::driver::{Driver, ticks};
-use super::follow::revision;
-use super::lifecycle::Lifecycle;
-use super::mode::Mode;
-use super::retention::RetentionTask;
-use crate::access::Access;
-use crate::logging;
-use crate::metrics::Report;
+use super::SharedHost;
+use crate::server::driver::ticks;
+use crate::server::follow::revision;
 
 const PLAN_EVERY: Duration = Duration::from_secs(1);
 /// A plan pauses after this many colors, so that its share of the processor does not grow with them.
@@ -87,6 +81,8 @@ struct State {
     /// The commits at the last two plans. While they stay, no color needs a look before `deadline`.
     commits: [Lsn; 2],
     deadline: Option<u64>,
+    /// Names the first color that keeps failing, as of the last plan that looked at all.
+    failure: Option<String>,
 }
 
 /// The states of the tracked colors, for the report.
@@ -99,84 +95,86 @@ struct Counts {
     first_failure: Option<(String, String)>,
 }
 
+/// The job. Its turns plan, and a task of its own cleans.
+#[derive(Default)]
+pub(super) struct Compactor(Option<(Rc<Scheduler>, AbortHandle)>);
+
+impl Job<SharedHost> for Compactor {
+    const NAME: &'static str = "compaction";
+    const SCOPE: Scope = Scope::FirstMember;
+    // Each color has its own backoff.
+    const RETRY: Backoff = Backoff::new(PLAN_EVERY, PLAN_EVERY);
+
+    async fn turn(&mut self, host: &SharedHost) -> Result<Duration, JobError> {
+        let found = host.driver.engine().current_member().map(|it| (it.shard(), Timeline::is_provisional(it)));
+        let Some((shard, is_provisional)) = found else { return Ok(PLAN_EVERY) };
+        if host.progress.is_provisional() != is_provisional {
+            *self = Self::default();
+            host.progress.set_provisional(is_provisional);
+        }
+        let (scheduler, _) = self.0.get_or_insert_with(|| Scheduler::start(host));
+        scheduler.follow_policies(shard).await;
+        scheduler.plan().await;
+        scheduler.logs.close_if_idle();
+        host.progress.save_if_due().await;
+        scheduler.state.borrow().failure.clone().map_or(Ok(PLAN_EVERY), |failure| Err(failure.into()))
+    }
+}
+
+impl Drop for Compactor {
+    fn drop(&mut self) {
+        if let Some((scheduler, workers)) = &self.0 {
+            workers.abort();
+            scheduler.publish(Counts::default());
+        }
+    }
+}
+
 /// Schedules the cleaner's turns.
-pub(super) struct Compactor {
+struct Scheduler {
     state: RefCell<State>,
     short: Lane,
     long: Lane,
-    runner: Runner,
-    driver: Rc<Driver>,
-    catalog: Rc<Catalog>,
-    mode: Rc<Mode>,
-    retention: Rc<RetentionTask>,
-    access: Arc<Access>,
-    report: Arc<Report>,
+    logs: Logs,
+    host: SharedHost,
 }
 
-impl Compactor {
-    pub(super) fn new(
-        connect: NodeConnector,
-        driver: &Rc<Driver>,
-        catalog: &Rc<Catalog>,
-        mode: &Rc<Mode>,
-        retention: &Rc<RetentionTask>,
-        access: &Arc<Access>,
-        report: &Arc<Report>,
-    ) -> Self {
-        Self {
-            state: RefCell::default(),
-            short: Lane::default(),
-            long: Lane::default(),
-            runner: Runner::new(connect, driver, catalog, report),
-            driver: Rc::clone(driver),
-            catalog: Rc::clone(catalog),
-            mode: Rc::clone(mode),
-            retention: Rc::clone(retention),
-            access: Arc::clone(access),
-            report: Arc::clone(report),
-        }
+impl Scheduler {
+    fn start(host: &SharedHost) -> (Rc<Self>, AbortHandle) {
+        let (state, short, long, logs) = Default::default();
+        let scheduler = Rc::new(Self { state, short, long, logs, host: host.clone() });
+        let own = Rc::clone(&scheduler);
+        let workers = spawn_local(async move {
+            tokio::join!(join_all((0..=SHORT_TURNS).map(|nth| own.work(nth == SHORT_TURNS))), own.follow_segments())
+        });
+        (scheduler, workers.abort_handle())
     }
 
-    /// Runs until the server stops, and keeps its progress in the file at `path`.
-    pub(super) async fn run(self, path: PathBuf, cluster: ClusterId, lifecycle: Rc<Lifecycle>) {
-        if !self.mode.is_only_server() && self.mode.shard().is_none() {
-            return;
-        }
-        let Some(Ok(())) = lifecycle.until_stopped(lifecycle.started()).await else { return };
-        let file = ProgressFile::open(path, cluster).await;
-        let plans = async {
-            let mut due = ticks(PLAN_EVERY);
-            while lifecycle.until_stopped(due.tick()).await.is_some() {
-                lifecycle.until_stopped(self.follow_policies(&file)).await;
-                lifecycle.until_stopped(self.plan(file.now())).await;
-                self.runner.close_if_idle();
-                let has_timers = self.state.borrow().deadline.is_some();
-                file.save_if_due(has_timers).await;
-            }
-        };
-        let workers = join_all((0..=SHORT_TURNS).map(|worker| self.work(&file, worker == SHORT_TURNS)));
-        tokio::join!(plans, lifecycle.until_stopped(workers), lifecycle.until_stopped(self.follow_segments()));
-        file.save().await;
-    }
-
-    fn shard(&self) -> Option<ShardId> {
-        self.mode.trimmed_shard(&self.catalog.tree())
+    fn now(&self) -> u64 {
+        let engine = self.host.driver.engine();
+        let member = engine.current_member().or_else(|| engine.replicas().next());
+        member.map_or(0, |member| Timeline::now(member, self.host.now()).max(0).cast_unsigned())
     }
 
     fn max_bytes(&self, color: Color) -> Option<u64> {
-        self.retention.enforcer().bounds(color).max_bytes.map(u64::from)
+        self.host.state().settings.borrow().get(color).bounds.max_bytes.map(u64::from)
     }
 
     /// Tracks the compacted colors whose first shard this server acts for. The other shards of a wide color clean it
     /// too if it has a bound on size, since each enforces that after a pass of its own.
-    async fn follow_policies(&self, file: &ProgressFile) {
-        let Some(shard) = self.shard() else {
-            self.state.take();
+    async fn follow_policies(&self, shard: ShardId) {
+        let version = self.host.state().settings.borrow().policy_version();
+        if self.state.borrow().version == Some(version) {
             return;
+        }
+        let policies: BTreeMap<Color, String> = {
+            let settings = self.host.state().settings.borrow();
+            settings
+                .iter_from(Color(0))
+                .filter_map(|(color, it)| Some((color, it.policy.as_deref()?.to_owned())))
+                .collect()
         };
-        let known = self.state.borrow().version;
-        let Some((version, policies)) = self.retention.policies_since(known) else { return };
-        file.retain(|color| policies.contains_key(&color));
+        self.host.progress.retain(|color| policies.contains_key(&color));
         self.state.borrow_mut().colors.retain(|color, tracked| policies.get(color) == Some(&tracked.policy));
         self.state.borrow_mut().deadline = Some(0);
         for (index, (color, policy)) in policies.into_iter().enumerate() {
@@ -187,7 +185,9 @@ impl Compactor {
                 continue;
             }
             // The monitor reports unreachable metadata, and the next plan continues here.
-            let Ok(Ok(record)) = timeout(PLAN_EVERY, self.catalog.finder().any_version(color)).await else { return };
+            let Ok(Ok(record)) = timeout(PLAN_EVERY, self.host.catalog.finder().any_version(color)).await else {
+                return;
+            };
             let is_bounded = self.max_bytes(color).is_some();
             let is_own = |shards: &[ShardId]| shards.first() == Some(&shard) || is_bounded && shards.contains(&shard);
             if let Some(record) = record.filter(|record| is_own(&record.shards)) {
@@ -199,7 +199,7 @@ impl Compactor {
     }
 
     async fn segment_of(&self, name: &str) -> Result<Segment, OperationError> {
-        segment::find(name, self.catalog.finder().mirror(), self.catalog.metadata()).await
+        segment::find(name, self.host.catalog.finder().mirror(), self.host.catalog.metadata()).await
     }
 
     /// Gives a partition a turn when its segment changes. That is set on another color, which may be on another shard.
@@ -211,9 +211,9 @@ impl Compactor {
             if self.state.borrow().colors.is_empty() {
                 continue;
             }
-            let current = match self.catalog.finder().mirror() {
+            let current = match self.host.catalog.finder().mirror() {
                 Some(mirror) => Some(mirror.revision()),
-                None => revision(self.catalog.metadata()).await.ok(),
+                None => revision(self.host.catalog.metadata()).await.ok(),
             };
             if mem::replace(&mut known, current) == current {
                 continue;
@@ -237,14 +237,17 @@ impl Compactor {
     }
 
     /// Queues the colors that have changed or are due, and reports the state of all.
-    async fn plan(&self, now: u64) {
-        let commit = self.driver.engine().current_member().map(Replica::commit);
+    async fn plan(&self) {
+        let now = self.now();
+        let commit = self.host.driver.engine().current_member().map(Replica::commit);
         let mut counts = Counts::default();
         {
             let mut state = self.state.borrow_mut();
             let Some(commit) = commit.filter(|_| !state.colors.is_empty()) else {
                 (state.deadline, state.commits) = Default::default();
-                return self.publish(&Counts { colors: state.colors.len() as u64, ..counts });
+                counts.colors = state.colors.len() as u64;
+                drop(state);
+                return self.publish(counts);
             };
             let commits = [state.commits[1], commit];
             if mem::replace(&mut state.commits, commits) == commits && state.deadline.is_none_or(|at| at > now) {
@@ -252,7 +255,7 @@ impl Compactor {
             }
             state.deadline = None;
         }
-        let rights = self.access.policy();
+        let rights = self.host.access.policy();
         let scopes = rights.grants.values().flat_map(BTreeMap::keys);
         let prefixes: BTreeSet<&str> = scopes.filter(|scope| !scope.is_exact()).map(|scope| scope.text()).collect();
         let mut from = Color(0);
@@ -260,12 +263,12 @@ impl Compactor {
             from = next;
             sleep(PLAN_PAUSE).await;
         }
-        self.publish(&counts);
+        self.publish(counts);
     }
 
     /// Plans for some colors from `from` on. Returns the next, if there is one.
     fn plan_some(&self, from: Color, now: u64, prefixes: &BTreeSet<&str>, counts: &mut Counts) -> Option<Color> {
-        let engine = self.driver.engine();
+        let engine = self.host.driver.engine();
         let State { colors, deadline, .. } = &mut *self.state.borrow_mut();
         let (member, mut colors) = (engine.current_member()?, colors.range_mut(from..));
         for (color, tracked) in colors.by_ref().take(PLANNED_AT_ONCE) {
@@ -288,58 +291,63 @@ impl Compactor {
         colors.next().map(|(color, _)| *color)
     }
 
-    fn publish(&self, &Counts { colors, queued, failing, ref first_failure }: &Counts) {
-        let mut stats = self.report.compaction.lock();
+    fn publish(&self, Counts { colors, queued, failing, first_failure }: Counts) {
+        let mut stats = self.host.report.compaction.lock();
         (stats.colors, stats.queued, stats.failing) = (colors, queued, failing);
-        stats.warning = first_failure.as_ref().map(|(name, error)| {
+        self.state.borrow_mut().failure = first_failure.map(|(name, error)| {
             let others = if failing > 1 { format!(" and {} more", failing - 1) } else { String::new() };
             format!("cannot compact color '{name}'{others}, so obsolete records stay: {error}")
         });
     }
 
     /// Runs the turns of a lane, one at a time.
-    async fn work(&self, file: &ProgressFile, is_long: bool) {
+    async fn work(&self, is_long: bool) {
         let (lane, budget) = if is_long { (&self.long, u64::MAX) } else { (&self.short, SHORT_BYTES) };
         loop {
             let (tenant, color) = lane.pop().await;
             let _permit = if is_long { LONG_TURNS.acquire().await.ok() } else { None };
             let found = self.state.borrow().colors.get(&color).map(|it| (it.name.clone(), it.policy.clone()));
             let Some((name, text)) = found else { continue };
-            let is_wanted = || self.shard().is_some() && self.retention.has_policy(color, &text);
-            let turn = async {
-                let policy = text.parse::<Compaction>().map_err(|error| TurnError::Impossible(error.to_string()))?;
-                let segment = self.segment_of(&name).await.map_err(TurnError::failed)?;
-                if let Some(tracked) = self.state.borrow_mut().colors.get_mut(&color) {
-                    tracked.segment = segment;
-                }
-                let max_bytes = self.max_bytes(color);
-                let job =
-                    Job { color, name: &name, policy: &policy, segment, max_bytes, budget, is_wanted: &is_wanted };
-                let progress = self.runner.run(job, file.get(color), || file.now()).await?;
-                let deadline = progress.deadline(&policy);
-                self.retention.enforcer().set_compacted(color, progress.compacted());
-                file.set(color, progress);
-                Ok::<_, TurnError>(deadline)
-            };
-            match turn.await {
+            match self.take_turn(color, &name, &text, budget).await {
                 Err(TurnError::TooLong) => self.long.push(tenant, color),
-                outcome => self.end_turn(color, &text, outcome, file.now()),
+                outcome => self.end_turn(color, &text, outcome),
+            }
+            if self.max_bytes(color).is_some() {
+                self.host.state().wake(retention::NAME);
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Schedules a color's next turn. A successful turn gives the cleaner's deadline.
-    fn end_turn(&self, color: Color, policy: &str, outcome: Result<Option<u64>, TurnError>, now: u64) {
+    /// Returns the cleaner's deadline.
+    async fn take_turn(&self, color: Color, name: &str, text: &str, budget: u64) -> Result<Option<u64>, TurnError> {
+        let host = &self.host;
+        let policy = &text.parse::<Compaction>().map_err(|error| {
+            host.state().settings.borrow_mut().set_compacted(color, self.max_bytes(color).map(Compacted::all));
+            TurnError::Impossible(error.to_string())
+        })?;
+        let segment = self.segment_of(name).await.map_err(TurnError::failed)?;
+        if let Some(tracked) = self.state.borrow_mut().colors.get_mut(&color) {
+            tracked.segment = segment;
+        }
+        let access = CompactedLog { host, log: self.logs.get(host, color, name).await?, color, name, policy, segment };
+        let before = host.progress.get(color);
+        let passes = before.passes();
+        let is_provisional = host.progress.is_provisional();
+        let turn = ColorTurn { host, color, policy, text, segment, is_provisional, budget };
+        let (progress, deadline) = turn.run(&access, before).await?;
+        host.report.compaction.lock().passes += progress.passes() - passes;
+        host.progress.set(color, progress);
+        Ok(deadline)
+    }
+
+    /// Schedules a color's next turn.
+    fn end_turn(&self, color: Color, policy: &str, outcome: Result<Option<u64>, TurnError>) {
+        let now = self.now();
         let mut state = self.state.borrow_mut();
         state.deadline = Some(now);
         let Some(tracked) = state.colors.get_mut(&color).filter(|tracked| tracked.policy == policy) else { return };
         tracked.is_queued = false;
-        if let Err(TurnError::Impossible(_)) = outcome {
-            // The bound must not wait for a pass, and its trims may make one possible.
-            let all = |max_bytes| Compacted { max_bytes, end: SeqNum::MAX, deferred_bytes: 0 };
-            self.retention.enforcer().set_compacted(color, self.max_bytes(color).map(all));
-        }
         match outcome {
             Ok(deadline) => {
                 let poll = color.is_wide().then_some(now + POLL_WIDE_EVERY);
@@ -349,9 +357,6 @@ impl Compactor {
             Err(TurnError::Failed(error) | TurnError::Impossible(error)) => {
                 tracked.deadline = Some(now + BACKOFF.micros(tracked.failures) / 1000);
                 tracked.failures = tracked.failures.saturating_add(1);
-                if tracked.failures == REPORTED_FAILURES {
-                    logging::warn!(color = %tracked.name, %error, "cannot compact the color; will retry");
-                }
                 tracked.error = error;
             }
             Err(TurnError::Unwanted | TurnError::TooLong) => tracked.deadline = Some(now),

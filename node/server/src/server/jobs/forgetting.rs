@@ -5,25 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_admin::Cluster;
 use flexlog_admin::forget::forget_on;
+use flexlog_engine::jobs::{Job, JobError, Scope};
+use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::{Color, ShardId};
 use flexlog_tree_config::{ColorRecord, operations};
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::NodeConnector;
-use super::catalog::Catalog;
-use super::deletion::Deleter;
-use super::driver::Driver;
-use super::lifecycle::Lifecycle;
-use super::mode::Mode;
-use super::operations::renew;
-use super::position::PositionHolder;
+use super::{JobHost, SharedHost};
 use crate::logging;
+use crate::server::operations::renew;
 
 /// The default number of new tombstones that starts a batch. Each batch costs every position an epoch.
 const BATCH: u64 = 4096;
@@ -33,99 +28,76 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Delay after a failed batch.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// The task that forgets deleted colors.
-pub(super) struct Forgetter {
-    connect: NodeConnector,
-    driver: Rc<Driver>,
-    catalog: Rc<Catalog>,
-    mode: Rc<Mode>,
-    holder: Option<Rc<PositionHolder>>,
-    deleter: Rc<Deleter>,
+/// Once the replica knows a color, its knowledge replaces the catalog's cache. So even a server that is cut off from
+/// the metadata stops serving a color when its shard forgets it.
+#[derive(Default)]
+pub(super) struct CatalogEviction;
+
+impl Job<SharedHost> for CatalogEviction {
+    const NAME: &'static str = "catalog-eviction";
+    const SCOPE: Scope = Scope::EachMember;
+
+    async fn turn(&mut self, host: &SharedHost) -> Result<Duration, JobError> {
+        host.catalog.evict_served(|color| host.driver.engine().knows(color));
+        Ok(CHECK_EVERY)
+    }
 }
 
-impl Forgetter {
-    pub(super) fn new(
-        connect: NodeConnector,
-        driver: &Rc<Driver>,
-        catalog: &Rc<Catalog>,
-        mode: &Rc<Mode>,
-        holder: Option<&Rc<PositionHolder>>,
-        deleter: &Rc<Deleter>,
-    ) -> Self {
-        Self {
-            connect,
-            driver: Rc::clone(driver),
-            catalog: Rc::clone(catalog),
-            mode: Rc::clone(mode),
-            holder: holder.cloned(),
-            deleter: Rc::clone(deleter),
-        }
-    }
+/// The job that forgets deleted colors.
+#[derive(Default)]
+pub(super) struct Forgetter {
+    batch: Option<u64>,
+    /// The tombstones that the last batch had to keep.
+    kept: u64,
+}
 
-    pub(super) async fn run(self, lifecycle: Rc<Lifecycle>) {
-        lifecycle.until_stopped(async { tokio::join!(self.evict_known_colors(), self.forget_batches()) }).await;
-    }
+impl Job<SharedHost> for Forgetter {
+    const NAME: &'static str = "deleted-colors";
+    const SCOPE: Scope = Scope::Root;
+    const RETRY: Backoff = Backoff::new(RETRY_AFTER, RETRY_AFTER);
 
-    /// Once the replica knows a color, its knowledge replaces the catalog's cache. So even a server that is cut off
-    /// from the metadata stops serving a color when its shard forgets it.
-    async fn evict_known_colors(&self) {
-        while self.driver.engine().has_members() {
-            sleep(CHECK_EVERY).await;
-            self.catalog.evict_served(|color| self.driver.engine().knows(color));
+    async fn turn(&mut self, host: &SharedHost) -> Result<Duration, JobError> {
+        let tombstones = host.catalog.deleted();
+        self.kept = tombstones.min(self.kept);
+        if tombstones - self.kept >= *self.batch.get_or_insert_with(batch_size) {
+            let forgotten =
+                forget_batch(host).await.map_err(|error| format!("cannot forget deleted colors: {error}"))?;
+            self.kept = tombstones.saturating_sub(forgotten);
         }
+        Ok(CHECK_EVERY)
     }
+}
 
-    async fn forget_batches(&self) {
-        let batch = batch_size();
-        let mut kept = 0;
-        loop {
-            sleep(CHECK_EVERY).await;
-            let tombstones = self.catalog.deleted();
-            kept = tombstones.min(kept);
-            if !self.holder.as_ref().is_some_and(|holder| holder.claim().holds_root()) || tombstones - kept < batch {
-                continue;
-            }
-            match self.forget_batch().await {
-                Ok(forgotten) => kept = tombstones.saturating_sub(forgotten),
-                Err(error) => {
-                    logging::warn!(%error, tombstones, "cannot forget deleted colors now; retrying");
-                    sleep(RETRY_AFTER).await;
-                }
-            }
+/// Returns the number of removed tombstones.
+async fn forget_batch(host: &JobHost) -> Result<u64, Box<dyn Error>> {
+    let metadata = host.catalog.metadata();
+    let local = host.catalog.local();
+    let ids: BTreeSet<Color> = host.catalog.tombstones().colors().collect();
+    let mut all = Vec::new();
+    for id in ids {
+        all.extend(operations::color(local, id).await?.filter(ColorRecord::is_tombstone));
+    }
+    let tombstones = operations::forgettable_among(metadata, all).await?;
+    let (builder, connector) = (host.connect)();
+    let cluster = Cluster::new(builder.clone().connect_with(connector).await?, builder);
+    for ended in operations::end_forwarding(metadata, &tombstones).await? {
+        host.deleter.color_deleted(&ended);
+    }
+    sleep(GRACE).await;
+    let colors = forget_on_shards(&cluster, &tombstones).await?;
+    if colors.is_empty() {
+        return Ok(0);
+    }
+    let latest = operations::forget_listed(metadata, local, &colors).await?;
+    colors.iter().for_each(|color| host.deleter.color_forgotten(*color));
+    for record in operations::tree(metadata).await?.positions {
+        // The request stays in the metadata, so a position that is down follows later.
+        if let Err(why) = renew(&host.catalog, &host.mode, host.holder.as_ref(), record.position, latest).await {
+            logging::debug!(%why, "a position has not yet dropped the counters of forgotten colors");
         }
     }
-
-    /// Returns the number of removed tombstones.
-    async fn forget_batch(&self) -> Result<u64, Box<dyn Error>> {
-        let metadata = self.catalog.metadata();
-        let local = self.catalog.local();
-        let ids: BTreeSet<Color> = self.catalog.tombstones().colors().collect();
-        let mut all = Vec::new();
-        for id in ids {
-            all.extend(operations::color(local, id).await?.filter(ColorRecord::is_tombstone));
-        }
-        let tombstones = operations::forgettable_among(metadata, all).await?;
-        let (builder, connector) = (self.connect)();
-        let cluster = Cluster::new(builder.clone().connect_with(connector).await?, builder);
-        for ended in operations::end_forwarding(metadata, &tombstones).await? {
-            self.deleter.color_deleted(&ended);
-        }
-        sleep(GRACE).await;
-        let colors = forget_on_shards(&cluster, &tombstones).await?;
-        if colors.is_empty() {
-            return Ok(0);
-        }
-        let latest = operations::forget_listed(metadata, local, &colors).await?;
-        colors.iter().for_each(|color| self.deleter.color_forgotten(*color));
-        for record in operations::tree(metadata).await?.positions {
-            // The request stays in the metadata, so a position that is down follows later.
-            if let Err(why) = renew(&self.catalog, &self.mode, self.holder.as_ref(), record.position, latest).await {
-                logging::debug!(%why, "a position has not yet dropped the counters of forgotten colors");
-            }
-        }
-        logging::info!(colors = colors.len(), "forgot deleted colors");
-        Ok(colors.len() as u64)
-    }
+    logging::info!(colors = colors.len(), "forgot deleted colors");
+    Ok(colors.len() as u64)
 }
 
 fn batch_size() -> u64 {

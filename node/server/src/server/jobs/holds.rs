@@ -2,19 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flexlog_engine::jobs::{Job, JobError, Scope};
 #[cfg(feature = "kafka")]
 use flexlog_kafka::metrics::{transactional_id, transactional_ids_warning};
 use flexlog_protocol::transaction::producer_of_hold;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, SeqNum};
 
-use super::catalog::Catalog;
-use super::driver::{Driver, ticks};
-use crate::metrics::Report;
+use super::SharedHost;
 
 const SCAN_EVERY: Duration = Duration::from_secs(2);
 /// The age from which the status names a transaction. Kafka's clients time out after a minute by default.
@@ -40,7 +37,7 @@ fn transactional_ids_warning() -> Option<String> {
 }
 
 /// Names the oldest transaction, and transactional ids that run out of space.
-pub(super) fn warnings(holds: &[Hold]) -> Vec<String> {
+pub(crate) fn warnings(holds: &[Hold]) -> Vec<String> {
     age_warning(holds).into_iter().chain(transactional_ids_warning()).collect()
 }
 
@@ -56,31 +53,38 @@ fn age_warning(holds: &[Hold]) -> Option<String> {
     ))
 }
 
-pub(super) async fn scan(driver: Rc<Driver>, catalog: Rc<Catalog>, report: Arc<Report>) {
-    let mut due = ticks(SCAN_EVERY);
-    // By color and number: the producer, and when the hold was first seen.
-    let mut known: BTreeMap<(Color, SeqNum), (i64, Instant)> = BTreeMap::new();
-    loop {
-        due.tick().await;
+/// The job.
+#[derive(Default)]
+pub(super) struct HoldScan {
+    /// By color and number: the producer, and when the hold was first seen.
+    known: BTreeMap<(Color, SeqNum), (i64, Instant)>,
+}
+
+impl Job<SharedHost> for HoldScan {
+    const NAME: &'static str = "open-transactions";
+    const SCOPE: Scope = Scope::EachMember;
+
+    async fn turn(&mut self, host: &SharedHost) -> Result<Duration, JobError> {
         let mut found = BTreeMap::new();
-        if let Some(member) = driver.engine().current_member() {
+        if let Some(member) = host.driver.engine().current_member() {
             for (color, tag, number) in member.holds().filter(|(color, ..)| member.phase(*color) == Phase::Open) {
                 found.extend(producer_of_hold(tag.as_bytes()).map(|id| ((color, number), (id, Instant::now()))));
             }
         }
         let (mut lasting, mut names) = (Vec::new(), BTreeMap::new());
         for (key, hold) in &mut found {
-            let Some(&(producer, since)) = known.get(key) else { continue };
+            let Some(&(producer, since)) = self.known.get(key) else { continue };
             *hold = (producer, since);
             if let Entry::Vacant(name) = names.entry(key.0) {
-                let record = catalog.finder().any_version(key.0).await.ok().flatten();
+                let record = host.catalog.finder().any_version(key.0).await.ok().flatten();
                 name.insert(record.map(|record| record.name.to_string()));
             }
             if let Some(Some(color)) = names.get(&key.0) {
                 lasting.push(Hold { color: color.clone(), producer, since });
             }
         }
-        known = found;
-        *report.holds.lock() = lasting;
+        self.known = found;
+        *host.report.holds.lock() = lasting;
+        Ok(SCAN_EVERY)
     }
 }

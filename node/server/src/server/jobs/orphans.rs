@@ -12,26 +12,25 @@ use std::{io, thread};
 
 use flexlog_admin::control::Control;
 use flexlog_admin::orphans::{NodeStores, Orphan, Orphans};
+use flexlog_engine::jobs::{Job, JobError, Scope};
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::backoff::Backoff;
-use flexlog_protocol::{ClusterId, ReplicaId, StoreId};
+use flexlog_protocol::{ClusterId, ReplicaId, StoreId, ViewNumber};
 use flexlog_storage_pm::Owner;
 use flexlog_tree_config::nodes::recover::Recovery;
 use flexlog_tree_config::nodes::{self, Node};
 use flexlog_tree_config::operations::{self, Tree};
-use flexlog_tree_config::record::{ShardRecord, StoreState};
+use flexlog_tree_config::record::{ReplicaRecord, ShardRecord, StoreState};
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::catalog::Catalog;
-use super::driver::ticks;
-use super::mode::Mode;
-use super::operations::failure;
-use super::position::PositionHolder;
+use super::SharedHost;
 use crate::archive::Archives;
-use crate::logging;
 use crate::options::Options;
+use crate::server::catalog::Catalog;
+use crate::server::mode::Mode;
+use crate::server::operations::failure;
 
 /// The pause between two searches. After a change of the replicas it starts at the minimum, and doubles.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(600));
@@ -42,6 +41,8 @@ const MAX_DELETED: usize = 2048;
 const MAX_NAMED: usize = 3;
 
 type Store = (ReplicaId, StoreId);
+/// The replicas, the numbers of the views, and the number of nodes.
+type Membership = (Vec<ReplicaRecord>, Vec<ViewNumber>, usize);
 
 /// Whether no shard can depend on a replica's store. A retired replica's shard is unknown, so all must be complete.
 pub(crate) fn is_unneeded(tree: &Tree, replica: ReplicaId) -> bool {
@@ -63,7 +64,7 @@ fn is_dropped(tree: &Tree, next_replica: ReplicaId, (replica, store): Store) -> 
 }
 
 /// The part that searches the archive while this server holds the root.
-pub(super) struct OrphanFinder {
+pub(in crate::server) struct OrphanFinder {
     address: Option<String>,
     /// Opened on first use, since most servers never hold the root.
     archives: OnceCell<Result<Arc<Archives>, String>>,
@@ -74,55 +75,31 @@ pub(super) struct OrphanFinder {
 }
 
 impl OrphanFinder {
-    pub(super) fn new(options: &Options, cluster: ClusterId, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
+    pub(in crate::server) fn new(
+        options: &Options,
+        cluster: ClusterId,
+        catalog: &Rc<Catalog>,
+        mode: &Rc<Mode>,
+    ) -> Self {
         let (catalog, mode) = (Rc::clone(catalog), Rc::clone(mode));
         let (archives, warning) = Default::default();
         Self { address: options.archive.clone(), archives, cluster, catalog, mode, warning }
     }
 
     /// The result of the last search, if it calls for the operator.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(in crate::server) fn warning(&self) -> Option<String> {
         self.warning.borrow().clone()
     }
 
-    pub(super) async fn run(self: Rc<Self>, holder: Rc<PositionHolder>) {
-        let mut checks = ticks(PAUSE.first / 2);
-        let mut known = None;
-        let mut searches = 0;
-        let mut due = Instant::now();
-        while self.address.is_some() {
-            checks.tick().await;
-            if !holder.claim().holds_root() {
-                known = None;
-                self.warning.take();
-                continue;
-            }
-            let current = Some(self.membership());
-            if known != current {
-                known = current;
-                searches = 0;
-                due = due.min(Instant::now() + PAUSE.first);
-            }
-            if due <= Instant::now() {
-                // Replicas warn of an unreachable archive, and the command reports any error.
-                if let Err(error) = self.search().await {
-                    logging::debug!(%error, "cannot search the archive for objects without an owner");
-                }
-                due = Instant::now() + PAUSE.delay(searches);
-                searches += 1;
-            }
-        }
-    }
-
     /// The parts of the tree on which ownership depends.
-    fn membership(&self) -> impl PartialEq + use<> {
+    fn membership(&self) -> Membership {
         let tree = self.catalog.tree();
         let views: Vec<_> = tree.shards.iter().map(|shard| shard.view.number).collect();
         (tree.replicas.clone(), views, nodes::nodes(&tree).len())
     }
 
     /// Lists the orphans, and updates the warning.
-    pub(super) async fn search(&self) -> Result<Orphans, Failure> {
+    pub(in crate::server) async fn search(&self) -> Result<Orphans, Failure> {
         let cluster = self.cluster;
         let listed = self.in_archive(move |archives| archives.list_stores(cluster, None)).await?;
         let mut stores = listed.into_keys().collect();
@@ -150,7 +127,7 @@ impl OrphanFinder {
     }
 
     /// Deletes some objects of an orphan, and returns whether none are left.
-    pub(super) async fn delete(&self, store: Store) -> Result<bool, Failure> {
+    pub(in crate::server) async fn delete(&self, store: Store) -> Result<bool, Failure> {
         let mut stores = vec![store];
         let (_, obstacle) = self.retain_orphans(&mut stores).await?;
         let in_use = || "it may be in use. `flexlog status` lists the replicas".to_owned();
@@ -223,6 +200,39 @@ impl OrphanFinder {
     }
 }
 
+/// The job that keeps the warning current.
+#[derive(Default)]
+pub(super) struct OrphanSearch {
+    known: Option<Membership>,
+    /// The searches since that has changed.
+    searches: u32,
+    due: Option<Instant>,
+}
+
+impl Job<SharedHost> for OrphanSearch {
+    const NAME: &'static str = "archive-orphans";
+    const SCOPE: Scope = Scope::Root;
+    const RETRY: Backoff = Backoff::new(PAUSE.first, Duration::from_secs(60));
+
+    async fn turn(&mut self, host: &SharedHost) -> Result<Duration, JobError> {
+        if host.orphans.address.is_none() {
+            return Ok(PAUSE.max);
+        }
+        let current = Some(host.orphans.membership());
+        if self.known != current {
+            self.known = current;
+            self.searches = 0;
+            self.due = self.due.map(|due| due.min(Instant::now() + PAUSE.first));
+        }
+        if self.due.is_none_or(|due| due <= Instant::now()) {
+            host.orphans.search().await.map_err(|why| format!("cannot search the archive: {why}"))?;
+            self.due = Some(Instant::now() + PAUSE.delay(self.searches));
+            self.searches += 1;
+        }
+        Ok(PAUSE.first / 2)
+    }
+}
+
 fn warning_of(Orphans { stores, obstacle }: &Orphans) -> String {
     let mut named = Vec::from_iter(stores.iter().take(MAX_NAMED).map(Orphan::to_string)).join(", ");
     if stores.len() > MAX_NAMED {
@@ -234,8 +244,7 @@ fn warning_of(Orphans { stores, obstacle }: &Orphans) -> String {
 
 #[cfg(test)]
 mod tests {
-    use flexlog_protocol::{Position, ShardId, View, ViewNumber};
-    use flexlog_tree_config::record::ReplicaRecord;
+    use flexlog_protocol::{Position, ShardId, View};
     use uuid::Uuid;
 
     use super::*;

@@ -6,71 +6,63 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_admin::Cluster;
-use flexlog_tree_config::{ClusterRecord, Metadata, operations};
+use flexlog_engine::jobs::{Host, Job, JobError, Scope};
+use flexlog_protocol::backoff::Backoff;
+use flexlog_tree_config::{ClusterRecord, operations};
 use tokio::sync::Notify;
 
-use super::NodeConnector;
-use super::lifecycle::Lifecycle;
-use super::position::Claim;
+use super::SharedHost;
 use crate::error::StartError;
+use crate::server::driver::Driver;
 use crate::threads::Threads;
 
-/// Delay before a metadata operation is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const NAME: &str = "rebalancing";
+/// The interval between checks for work that no signal has announced.
+const CHECK_EVERY: Duration = Duration::from_secs(60);
 
-/// The signals that wake the rebalancer's task and thread.
-#[derive(Default)]
-pub(super) struct Rebalancer {
-    /// Wakes the task: there may be work, or the root may have a new holder.
-    wanted: Notify,
-    /// Wakes the thread, for the same reasons.
+/// The signals that wake the rebalancer's job and thread.
+pub(in crate::server) struct Rebalancer {
+    driver: Rc<Driver>,
     changed: Arc<Notify>,
 }
 
 impl Rebalancer {
-    pub(super) fn wake(&self) {
-        self.wanted.notify_one();
+    pub(in crate::server) fn new(driver: &Rc<Driver>) -> Self {
+        Self { driver: Rc::clone(driver), changed: Arc::default() }
+    }
+
+    /// Reports that there may be work, or that the root may have a new holder.
+    pub(in crate::server) fn wake(&self) {
+        self.driver.jobs().wake(NAME);
         self.changed.notify_one();
     }
 
     /// Wakes the rebalancer if the cluster's record has work for it.
-    pub(super) fn wake_if_needed(&self, cluster: &ClusterRecord) {
+    pub(in crate::server) fn wake_if_needed(&self, cluster: &ClusterRecord) {
         if has_work(cluster) {
             self.wake();
         }
     }
+}
 
-    pub(super) async fn run(
-        self: Rc<Self>,
-        claim: Rc<Claim>,
-        metadata: Arc<dyn Metadata>,
-        lifecycle: Rc<Lifecycle>,
-        connect: NodeConnector,
-    ) {
-        while lifecycle.until_stopped(self.wanted.notified()).await.is_some() {
-            if let Err(error) = self.rebalance(&claim, &*metadata, &lifecycle, &connect).await {
-                // Operators' log filters name this target.
-                const TARGET: &str = "flexlog_node::server::steward";
-                tracing::debug!(target: TARGET, %error, "cannot check for pending moves; retrying");
-                tokio::time::sleep(RETRY_AFTER).await;
-                self.wake();
-            }
-        }
-    }
+/// The job. Its turn lasts while there is work.
+#[derive(Default)]
+pub(super) struct Rebalance;
 
-    async fn rebalance(
-        &self,
-        claim: &Claim,
-        metadata: &dyn Metadata,
-        lifecycle: &Lifecycle,
-        connect: &NodeConnector,
-    ) -> Result<(), StartError> {
-        if !claim.holds_root() || !operations::cluster(metadata).await?.as_ref().is_some_and(has_work) {
-            return Ok(());
+impl Job<SharedHost> for Rebalance {
+    const NAME: &'static str = NAME;
+    const SCOPE: Scope = Scope::Root;
+    const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
+
+    async fn turn(&mut self, host: &SharedHost) -> Result<Duration, JobError> {
+        let cluster = operations::cluster(host.catalog.metadata()).await;
+        if !cluster.map_err(|error| format!("cannot check for pending moves: {error}"))?.as_ref().is_some_and(has_work)
+        {
+            return Ok(CHECK_EVERY);
         }
-        let (builder, connector) = connect();
+        let (builder, connector) = (host.connect)();
         let mut thread = Threads::new(1);
-        let changed = Arc::clone(&self.changed);
+        let changed = Arc::clone(&host.rebalancer.changed);
         thread.spawn("steward".to_owned(), async move |context| {
             let work = async {
                 let client = builder.clone().connect_with(connector).await;
@@ -86,20 +78,18 @@ impl Rebalancer {
         })?;
         let mut was_woken = false;
         let deposed = async {
-            while claim.holds_root() {
-                self.wanted.notified().await;
+            while host.is_in(Scope::Root) {
+                host.state().woken(NAME).await;
                 was_woken = true;
             }
         };
         let ended = tokio::select! {
             done = thread.next_ready() => done,
-            _ = lifecycle.until_stopped(deposed) => Ok(()),
+            () = deposed => Ok(()),
         };
+        ended.and(thread.join().await)?;
         // Work may have arrived just as the thread found none.
-        if was_woken {
-            self.wake();
-        }
-        ended.and(thread.join().await)
+        Ok(if was_woken { Duration::ZERO } else { CHECK_EVERY })
     }
 }
 

@@ -1,89 +1,37 @@
-//! The file that persists retention samples: `retention.json` in the cluster's folder.
+//! `retention.json`: the [provisional ages](Timeline) of a cluster that is not finalized, in the form that the previous
+//! release reads and writes. The file is removed once the shard log has them.
 //!
 //! | field | content |
 //! |---|---|
 //! | `version` | [`VERSIONS`] |
 //! | `cluster` | the cluster's id |
-//! | `time` | the highest time seen, in seconds since 1970 |
-//! | `colors` | `[color, [[at, last, 0], …]]` for each color with samples, see [`super::Sample`] |
-//! | `points` | `[at, [[color, next], …]]` for each [`Point`]; not in version 1 |
+//! | `time` | when it was written, in seconds since 1970 |
+//! | `colors` | `[color, [[at, last, 0], …]]`: the records up to the raw number `last` existed in the second `at` |
 //!
-//! It is replaced atomically: written under another name, synced and renamed. Losing it is safe: all ages restart from
-//! zero, so records are only kept longer.
-//!
-//! The changes of a large file are appended to `retention.journal` instead. Each line is `[base, content]`: the `time`
-//! of the file that it applies to, and the fields above with the changed colors and the new points. The journal ends at
-//! the first line that is torn or belongs to another file. Ignoring it is safe too.
+//! A first `last` of 0 says that the color's bound on size is not [uncounted](Timeline::uncounted). Only the differences
+//! between the file's times are used, so the time between its writing and its reading does not count.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
 
-use flexlog_protocol::disk::{self, PendingFile, private};
-use flexlog_protocol::{ClusterId, Color, SeqNum, UnknownVersion, Versions};
+use flexlog_engine::jobs::{ColorSettings, Host, Job, JobError, Scope, Timeline};
+use flexlog_protocol::ages::{Age, CLOCK_LEVEL};
+use flexlog_protocol::{ClusterId, Color, SeqNum, UnknownVersion, Versions, disk};
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 
-use super::Sample;
-use super::times::Point;
+use super::SharedHost;
+use crate::access::unix_now;
+use crate::logging;
 
 /// The versions of the file that this program reads; it writes the newest.
 const VERSIONS: Versions = Versions::new(1, 2);
-
-/// A file with fewer samples and numbers needs no journal.
-const MIN_JOURNALED: usize = 1024;
-/// The most lines in the journal.
-const MAX_LINES: usize = 1024;
-
-/// The contents of the file.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Snapshot {
-    /// The highest time seen.
-    pub(crate) time: u64,
-    /// The samples of each color that has a limit.
-    pub(crate) colors: Vec<(Color, Vec<Sample>)>,
-    /// The points of the time index.
-    pub(crate) points: Vec<Point>,
-}
-
-impl Snapshot {
-    /// The number of colors, samples and numbers.
-    fn size(&self) -> usize {
-        let samples = self.colors.iter().map(|(_, samples)| 1 + samples.len());
-        samples.chain(self.points.iter().map(|point| point.next.len())).sum()
-    }
-}
-
-/// The space in the journal, which grows no larger than its file. The default has none.
-#[derive(Debug, Default)]
-pub(super) struct Journal {
-    base: u64,
-    space: usize,
-    lines: usize,
-}
-
-impl Journal {
-    /// The empty journal of a file with these contents.
-    pub(super) fn after(file: &Snapshot) -> Self {
-        Self { base: file.time, space: file.size().saturating_sub(MIN_JOURNALED), lines: 0 }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.lines == 0
-    }
-
-    /// Reserves a line, and returns its base for [`append`]; `None` if the file is to be replaced instead.
-    pub(super) fn reserve(&mut self, changes: &Snapshot) -> Option<u64> {
-        self.space = self.space.checked_sub(1 + changes.size())?;
-        self.lines += 1;
-        (self.lines <= MAX_LINES).then_some(self.base)
-    }
-}
-
-/// The path of the journal that belongs to the retention file at `path`.
-pub(crate) fn journal_file(path: &Path) -> PathBuf {
-    path.with_extension("journal")
-}
+/// The least time between writes; each color adds to it, which bounds the bytes written per second.
+const SAVE_EVERY: Duration = Duration::from_secs(10);
+const SAVE_DELAY_PER_COLOR: Duration = Duration::from_millis(10);
 
 /// Parsed first, because the other fields may differ between versions.
 #[derive(Deserialize)]
@@ -91,34 +39,15 @@ struct Version {
     version: u32,
 }
 
+/// A second, the last number in it, and 0.
+type Sample = (u64, u64, u64);
+
 #[derive(Serialize, Deserialize)]
-struct Content {
+pub(crate) struct Content {
     version: u32,
     cluster: ClusterId,
     time: u64,
     colors: Vec<(Color, Vec<Sample>)>,
-    #[serde(default)]
-    points: Vec<(u64, Vec<(Color, u64)>)>,
-}
-
-impl Content {
-    fn new(cluster: ClusterId, Snapshot { time, colors, points }: Snapshot) -> Self {
-        let raw = |Point { at, next }| (at, next.into_iter().map(|(color, next)| (color, next.to_raw())).collect());
-        Self { version: VERSIONS.newest, cluster, time, colors, points: points.into_iter().map(raw).collect() }
-    }
-
-    /// Applies the lines of a journal.
-    fn replay(&mut self, journal: &[u8]) {
-        let file = (self.time, self.version, self.cluster);
-        let mut colors: BTreeMap<_, _> = self.colors.drain(..).collect();
-        let lines = serde_json::Deserializer::from_slice(journal).into_iter::<(u64, Self)>().map_while(Result::ok);
-        for (_, changes) in lines.take_while(|(base, line)| (*base, line.version, line.cluster) == file) {
-            self.time = self.time.max(changes.time);
-            self.points.extend(changes.points);
-            colors.extend(changes.colors);
-        }
-        self.colors.extend(colors);
-    }
 }
 
 /// The reason why the retention file cannot be used.
@@ -165,7 +94,7 @@ pub enum ReadError {
 ///
 /// # Errors
 /// [`ReadError`] if it is unreadable, damaged, of an unknown version or of another cluster.
-pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Snapshot>, ReadError> {
+pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Content>, ReadError> {
     let bytes = match disk::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -174,132 +103,166 @@ pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Snapshot>, 
     let damaged = |why: serde_json::Error| ReadError::Damaged { path: path.to_owned(), why: why.to_string() };
     let Version { version } = serde_json::from_slice(&bytes).map_err(damaged)?;
     VERSIONS.check(version).map_err(|source| ReadError::Version { path: path.to_owned(), source })?;
-    let mut content: Content = serde_json::from_slice(&bytes).map_err(damaged)?;
+    let content: Content = serde_json::from_slice(&bytes).map_err(damaged)?;
     if content.cluster != cluster {
         return Err(ReadError::Stranger { path: path.to_owned(), found: content.cluster });
     }
-    match disk::read(&journal_file(path)) {
-        Ok(journal) => content.replay(&journal),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(source) => return Err(ReadError::Io { path: journal_file(path), source }),
+    Ok(Some(content))
+}
+
+/// Removes the file, and those that earlier releases keep beside it.
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    remove_extensions(path, &["journal", "clock", "json"])
+}
+
+fn remove_extensions(path: &Path, extensions: &[&str]) -> io::Result<()> {
+    for extension in extensions {
+        match fs::remove_file(path.with_extension(extension)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
     }
-    let points = content.points.into_iter().map(|(at, next)| Point {
-        at,
-        next: next.into_iter().map(|(color, next)| (color, SeqNum::from_raw(next))).collect(),
-    });
-    Ok(Some(Snapshot { time: content.time, colors: content.colors, points: points.collect() }))
+    Ok(())
 }
 
-/// Appends changes to the journal of the file whose time is `base`.
-///
-/// # Errors
-/// The journal cannot be written or synced.
-pub(super) fn append(path: &Path, cluster: ClusterId, base: u64, changes: Snapshot) -> io::Result<()> {
-    let mut line = serde_json::to_vec(&(base, Content::new(cluster, changes)))?;
-    line.push(b'\n');
-    let mut journal = private::options().append(true).open(journal_file(path))?;
-    journal.write_all(&line)?;
-    journal.sync_data()?;
-    disk::sync_folder(path.parent().unwrap_or(path))
+/// The ages in a file, as of the start of this process.
+fn timeline_of(content: Option<Content>, settings: &[(Color, ColorSettings)]) -> Timeline {
+    let sized = settings.iter().filter(|(_, it)| it.bounds.max_bytes.is_some());
+    let mut timeline = Timeline { uncounted: sized.map(|(color, _)| *color).collect(), ..Timeline::default() };
+    let Some(Content { time, colors, .. }) = content else { return timeline };
+    for (color, samples) in colors {
+        if samples.first().is_some_and(|(_, last, _)| *last == 0) {
+            timeline.uncounted.remove(&color);
+        }
+        // A sample may be from the end of its second.
+        let age = |&(at, last, _): &Sample| {
+            let millis = time.saturating_sub(at).saturating_sub(1).saturating_mul(1000);
+            (last > 0).then(|| Age { end: SeqNum::from_raw(last).above(), millis })
+        };
+        timeline.provisional.entry(color).or_default().merge(0, &Vec::from_iter(samples.iter().filter_map(age)));
+    }
+    timeline
 }
 
-/// Replaces the file atomically, and removes its journal.
-///
-/// # Errors
-/// The file cannot be written, synced or renamed.
-pub(crate) fn write(path: &Path, cluster: ClusterId, snapshot: Snapshot) -> io::Result<()> {
-    let content = Content::new(cluster, snapshot);
-    let pending = PendingFile::new(path)?;
-    let mut writer = BufWriter::new(pending.file());
-    serde_json::to_writer(&mut writer, &content)?;
-    writer.write_all(b"\n")?;
-    writer.into_inner().map_err(io::IntoInnerError::into_error)?;
-    pending.replace()?;
-    match fs::remove_file(journal_file(path)) {
-        Ok(()) => disk::sync_folder(path.parent().unwrap_or(path)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
+/// The file of one shard.
+pub(in crate::server) struct RetentionFile {
+    path: PathBuf,
+    cluster: ClusterId,
+    exists: Cell<bool>,
+}
+
+impl RetentionFile {
+    /// # Errors
+    /// The file cannot be read, or is of a newer program or another cluster.
+    pub(in crate::server) fn open(
+        path: PathBuf,
+        cluster: ClusterId,
+        settings: &[(Color, ColorSettings)],
+    ) -> Result<(Self, Timeline), ReadError> {
+        let content = match read(&path, cluster) {
+            Err(ReadError::Damaged { why, .. }) => {
+                logging::warn!(why, "{} is damaged, and will be replaced: records may be kept longer", path.display());
+                None
+            }
+            read => read?,
+        };
+        Ok((Self { exists: Cell::new(path.exists()), path, cluster }, timeline_of(content, settings)))
+    }
+
+    fn content(&self, host: &SharedHost) -> Content {
+        let (timeline, settings) = (host.state().timeline.borrow(), host.state().settings.borrow());
+        let time = unix_now();
+        let mut colors = BTreeMap::<Color, Vec<Sample>>::new();
+        for (&color, ages) in &timeline.provisional {
+            let sample = |age: Age| Some((time.saturating_sub(age.millis / 1000), age.end.below()?.to_raw(), 0));
+            let ages = ages.export(Timeline::provisional_time(host.now()));
+            colors.insert(color, ages.into_iter().filter_map(sample).filter(|(_, last, _)| *last > 0).collect());
+        }
+        for (color, it) in settings.iter_from(Color(0)) {
+            if it.bounds.max_bytes.is_some() && !timeline.uncounted.contains(&color) {
+                let samples = colors.entry(color).or_default();
+                samples.insert(0, (samples.first().map_or(time, |(at, ..)| *at), 0, 0));
+            }
+        }
+        colors.retain(|_, samples| !samples.is_empty());
+        Content { version: VERSIONS.newest, cluster: self.cluster, time, colors: colors.into_iter().collect() }
+    }
+
+    /// Writes the file if it is needed, and removes it once it is not.
+    pub(super) async fn update(&self, host: &SharedHost) -> Result<(), JobError> {
+        let path = self.path.clone();
+        let has_clock = host.driver.engine().replicas().any(|replica| !Timeline::is_provisional(replica));
+        let done = if has_clock {
+            if !self.exists.get() || !host.state().timeline.borrow().provisional.is_empty() {
+                return Ok(());
+            }
+            spawn_blocking(move || remove(&path)).await?.map(|()| false)
+        } else {
+            let content = self.content(host);
+            if host.level() >= CLOCK_LEVEL || content.colors.is_empty() && !self.exists.get() {
+                return Ok(());
+            }
+            let write = move || {
+                // After a rollback, these would be applied to the new file.
+                remove_extensions(&path, &["journal", "clock"])?;
+                disk::replace(&path, &serde_json::to_vec(&content)?)
+            };
+            spawn_blocking(write).await?.map(|()| true)
+        };
+        self.exists.set(done.map_err(|error| format!("cannot update {}: {error}", self.path.display()))?);
+        Ok(())
+    }
+}
+
+/// The job that keeps the file current.
+#[derive(Default)]
+pub(super) struct SaveAges;
+
+impl Job<SharedHost> for SaveAges {
+    const NAME: &'static str = "retention-file";
+    const SCOPE: Scope = Scope::EachMember;
+
+    async fn turn(&mut self, host: &SharedHost) -> Result<Duration, JobError> {
+        host.retention_file.update(host).await?;
+        Ok(SAVE_EVERY + SAVE_DELAY_PER_COLOR * host.state().timeline.borrow().provisional.len() as u32)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use uuid::Uuid;
+    use std::num::NonZeroU64;
+
+    use flexlog_protocol::api::Retention;
 
     use super::*;
 
-    const OURS: ClusterId = ClusterId(Uuid::from_u128(7));
-
-    fn snapshot() -> Snapshot {
-        let samples = [(10, 3 << 32 | 4, 100), (11, 3 << 32 | 9, 150)].map(Sample::from);
-        let points = vec![Point { at: 11, next: vec![(Color(2), SeqNum::from_raw(3 << 32 | 10))] }];
-        Snapshot { time: 12, colors: vec![(Color(2), samples.to_vec())], points }
+    #[test]
+    fn a_file_gives_ages_as_of_its_writing_and_the_bounds_that_wait() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, cluster) = (folder.path().join("retention.json"), ClusterId::default());
+        let colors = serde_json::json!([[1, [[40, 0, 0], [40, 7, 0], [90, 9, 0]]], [2, [[100, 5, 123]]]]);
+        let content = serde_json::json!({"version": 1, "cluster": cluster, "time": 100, "colors": colors});
+        fs::write(&path, content.to_string()).unwrap();
+        let bounds = Retention { max_age_secs: None, max_bytes: Some(NonZeroU64::MIN) };
+        let settings = [1, 2, 3].map(|color| (Color(color), ColorSettings { bounds, ..ColorSettings::default() }));
+        let (_, timeline) = RetentionFile::open(path, cluster, &settings).unwrap();
+        let age = |end, millis| Age { end: SeqNum::from_raw(end), millis };
+        assert_eq!(timeline.provisional[&Color(1)].export(0), [age(8, 59_000), age(10, 9000)]);
+        assert_eq!(timeline.provisional[&Color(2)].export(0), [age(6, 0)]);
+        assert_eq!(timeline.uncounted, [Color(2), Color(3)].into());
     }
 
     #[test]
-    fn a_snapshot_round_trips_in_the_documented_format() {
+    fn an_unusable_file_is_named_with_a_next_step() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("retention.json");
-        assert_eq!(read(&path, OURS).unwrap(), None);
-        write(&path, OURS, Snapshot::default()).unwrap();
-        write(&path, OURS, snapshot()).unwrap();
-        assert_eq!(read(&path, OURS).unwrap(), Some(snapshot()));
-        let uuid = "00000000-0000-0000-0000-000000000007";
-        let rest = format!(r#""cluster":"{uuid}","time":12,"colors":[[2,[[10,12884901892,0],[11,12884901897,0]]]]"#);
-        let text = format!(r#"{{"version":2,{rest},"points":[[11,[[2,12884901898]]]]}}"#);
-        assert_eq!(fs::read_to_string(&path).unwrap(), text + "\n");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");
-        fs::write(&path, format!(r#"{{"version":1,{rest}}}"#)).unwrap();
-        assert_eq!(read(&path, OURS).unwrap(), Some(Snapshot { points: vec![], ..snapshot() }), "as it was before");
-    }
-
-    #[test]
-    fn a_change_costs_the_same_beside_any_number_of_idle_colors() {
-        let written = [1000, 10_000].map(|count| {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("retention.json");
-            let colors = (0..count).map(|color| (Color(color), vec![Sample::from((1, 1, 1))])).collect();
-            let mut whole = Snapshot { time: 5, colors, points: Vec::new() };
-            write(&path, OURS, whole.clone()).unwrap();
-            let mut journal = Journal::after(&whole);
-            append(&path, OURS, journal.reserve(&snapshot()).unwrap(), snapshot()).unwrap();
-            assert_eq!(journal.reserve(&whole), None, "the journal stays smaller than the file");
-
-            let line = fs::read(journal_file(&path)).unwrap();
-            fs::write(journal_file(&path), [&line[..], &line[..40]].concat()).unwrap();
-            whole.colors[2] = snapshot().colors.remove(0);
-            assert_eq!(read(&path, OURS).unwrap(), Some(Snapshot { colors: whole.colors, ..snapshot() }));
-
-            write(&path, OURS, Snapshot::default()).unwrap();
-            assert!(!journal_file(&path).exists());
-            fs::write(journal_file(&path), &line).unwrap();
-            assert_eq!(read(&path, OURS).unwrap(), Some(Snapshot::default()), "the journal is of another file");
-            line.len()
-        });
-        assert_eq!(written[0], written[1]);
-    }
-
-    #[test]
-    fn unusable_files_are_refused_with_advice_and_left_unchanged() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("retention.json");
-        write(&path, ClusterId(Uuid::from_u128(8)), snapshot()).unwrap();
-        let theirs = fs::read_to_string(&path).unwrap();
-        let texts = [
-            (theirs.as_str(), "belongs to cluster"),
-            (r#"{"version":3,"anything":["else"]}"#, "has format 3, this program reads 1 to 2; use a newer flexlog"),
-            (r#"{"version":1,"cluster":"00000000-0000-0000-0000-000000000007","time":1"#, "is damaged"),
-            (r#"{"time":1}"#, "is damaged"),
-            ("", "is damaged"),
-        ];
-        for (text, expected) in texts {
+        let stranger = serde_json::json!({"version": 2, "cluster": uuid::Uuid::max(), "time": 0, "colors": []});
+        for (text, expected) in
+            [("{", "damaged"), (r#"{"version": 9}"#, "format 9"), (&stranger.to_string(), "belongs")]
+        {
             fs::write(&path, text).unwrap();
-            let error = read(&path, OURS).unwrap_err().to_string();
-            assert!(
-                error.contains(expected) && error.contains("retention.json") && error.contains("remove"),
-                "{error}"
-            );
-            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+            let error = read(&path, ClusterId::default()).err().unwrap().to_string();
+            assert!([expected, "retention.json", "remove"].iter().all(|part| error.contains(part)), "{error}");
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::server::creation::Creator;
 use crate::server::deletion::Deleter;
 use crate::server::fence::Fence;
 use crate::server::operations::failure;
-use crate::server::retention::RetentionTask;
+use crate::server::settings::SettingsKeeper;
 
 /// The most topics that are finished at once.
 const LANES: usize = 32;
@@ -40,7 +40,7 @@ pub(super) struct Finisher {
     catalog: Rc<Catalog>,
     creator: Rc<Creator>,
     deleter: Rc<Deleter>,
-    retention: Rc<RetentionTask>,
+    settings: Rc<SettingsKeeper>,
 }
 
 impl Finisher {
@@ -48,7 +48,7 @@ impl Finisher {
         catalog: &Rc<Catalog>,
         creator: &Rc<Creator>,
         deleter: &Rc<Deleter>,
-        retention: &Rc<RetentionTask>,
+        settings: &Rc<SettingsKeeper>,
     ) -> Self {
         Self {
             lanes: Default::default(),
@@ -56,7 +56,7 @@ impl Finisher {
             catalog: Rc::clone(catalog),
             creator: Rc::clone(creator),
             deleter: Rc::clone(deleter),
-            retention: Rc::clone(retention),
+            settings: Rc::clone(settings),
         }
     }
 
@@ -137,7 +137,7 @@ impl Finisher {
             if updated.is_empty() {
                 return Ok(());
             }
-            self.retention.on_records(&updated);
+            self.settings.on_records(&updated);
         }
         for ((owner, shards), colors) in missing {
             let placement = Placement { owner, shards };
@@ -150,7 +150,7 @@ impl Finisher {
                 if created.is_empty() {
                     return Ok(());
                 }
-                self.retention.on_records(&created);
+                self.settings.on_records(&created);
             }
         }
         first.try_finish(store).await.map(drop).map_err(failure)

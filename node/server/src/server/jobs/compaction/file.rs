@@ -1,11 +1,13 @@
-//! `compaction.json`: the cleaner's progress and its clock. Without the file, passes are repeated and timers restart.
+//! `compaction.json`: the cleaner's progress. Without the file, passes are repeated and the timers of tombstones restart.
+//!
+//! Its times are those of the shard, so progress with provisional times is not saved.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flexlog_engine::cleaner::Progress;
 use flexlog_protocol::{ClusterId, Color, disk};
@@ -14,59 +16,62 @@ use tokio::task::spawn_blocking;
 
 use crate::logging;
 
-const VERSION: u32 = 1;
-/// The least milliseconds between writes; each color adds to them, which bounds the bytes written per second.
-const SAVE_EVERY: u64 = 10_000;
-const SAVE_DELAY_PER_COLOR: u64 = 10;
-/// Milliseconds between writes while only the clock advances.
-const SAVE_CLOCK_EVERY: u64 = 600_000;
+/// Version 1 has the times of a clock of its own, and is ignored.
+const VERSION: u32 = 2;
+/// The least time between writes; each color adds to it, which bounds the bytes written per second.
+const SAVE_EVERY: Duration = Duration::from_secs(10);
+const SAVE_DELAY_PER_COLOR: Duration = Duration::from_millis(10);
+
+#[derive(Deserialize)]
+struct Version {
+    version: u32,
+}
 
 #[derive(Serialize, Deserialize)]
 struct Content<P> {
     version: u32,
     cluster: ClusterId,
-    time: u64,
     colors: Vec<(Color, P)>,
 }
 
 /// The progress of all colors.
-pub(super) struct ProgressFile {
+pub(in crate::server) struct ProgressFile {
     path: PathBuf,
     cluster: ClusterId,
     /// Shared with the thread that writes them.
     colors: RefCell<BTreeMap<Color, Arc<Progress>>>,
-    opened: Instant,
-    opened_at: u64,
-    saved_at: Cell<u64>,
+    is_provisional: Cell<bool>,
+    saved_at: Cell<Instant>,
     is_changed: Cell<bool>,
 }
 
 impl ProgressFile {
-    pub(super) async fn open(path: PathBuf, cluster: ClusterId) -> Self {
-        let source = path.clone();
-        let (time, colors) = match blocking(move || read(&source, cluster)).await {
-            Ok(content) => (content.time, content.colors),
+    pub(in crate::server) fn new(path: PathBuf, cluster: ClusterId) -> Self {
+        let (colors, is_provisional, is_changed) = Default::default();
+        Self { path, cluster, colors, is_provisional, saved_at: Cell::new(Instant::now()), is_changed }
+    }
+
+    pub(in crate::server) async fn load(&self) {
+        let (path, cluster) = (self.path.clone(), self.cluster);
+        match blocking(move || read(&path, cluster)).await {
+            Ok(colors) => self.colors.borrow_mut().extend(colors.into_iter().map(|(color, it)| (color, Arc::new(it)))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                if error.kind() != io::ErrorKind::NotFound {
-                    logging::warn!(%error, "{} is unusable, and will be replaced: tombstones stay longer", path.display());
-                }
-                (0, Vec::new())
+                logging::warn!(%error, "{} is unusable, and will be replaced: tombstones stay longer", self.path.display());
             }
-        };
-        Self {
-            path,
-            cluster,
-            colors: RefCell::new(colors.into_iter().map(|(color, progress)| (color, Arc::new(progress))).collect()),
-            opened: Instant::now(),
-            opened_at: time,
-            saved_at: Cell::new(time),
-            is_changed: Cell::new(false),
         }
     }
 
-    /// The milliseconds that servers have run with this file. Neither downtime nor a step of the wall clock counts.
-    pub(super) fn now(&self) -> u64 {
-        self.opened_at + self.opened.elapsed().as_millis() as u64
+    pub(super) fn is_provisional(&self) -> bool {
+        self.is_provisional.get()
+    }
+
+    /// Sets the kind of the times from now on, and drops all progress if that is a change.
+    pub(super) fn set_provisional(&self, is_provisional: bool) {
+        if self.is_provisional.replace(is_provisional) != is_provisional {
+            self.colors.take();
+            self.is_changed.set(false);
+        }
     }
 
     pub(super) fn get(&self, color: Color) -> Progress {
@@ -89,27 +94,24 @@ impl ProgressFile {
         }
     }
 
-    pub(super) async fn save_if_due(&self, has_timers: bool) {
-        let age = self.now() - self.saved_at.get();
-        let interval = SAVE_EVERY + SAVE_DELAY_PER_COLOR * self.colors.borrow().len() as u64;
-        if age >= interval && (self.is_changed.get() || (has_timers && age >= SAVE_CLOCK_EVERY)) {
+    pub(super) async fn save_if_due(&self) {
+        if self.saved_at.get().elapsed() >= SAVE_EVERY + SAVE_DELAY_PER_COLOR * self.colors.borrow().len() as u32 {
             self.save().await;
         }
     }
 
-    /// Writes the file, unless no color is or was compacted.
-    pub(super) async fn save(&self) {
-        let colors = self.colors.borrow().clone();
-        if !self.is_changed.replace(false) && colors.is_empty() {
+    /// Writes the file, if anything has changed.
+    pub(in crate::server) async fn save(&self) {
+        if self.is_provisional.get() || !self.is_changed.replace(false) {
             return;
         }
-        let time = self.now();
-        self.saved_at.set(time);
+        let colors = self.colors.borrow().clone();
+        self.saved_at.set(Instant::now());
         let path = self.path.clone();
         let cluster = self.cluster;
         let written = blocking(move || {
             let colors = colors.iter().map(|(color, progress)| (*color, &**progress)).collect();
-            write(&path, &Content { version: VERSION, cluster, time, colors })
+            write(&path, &Content { version: VERSION, cluster, colors })
         });
         if let Err(error) = written.await {
             self.is_changed.set(true);
@@ -122,12 +124,16 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn read(path: &Path, cluster: ClusterId) -> io::Result<Content<Progress>> {
-    let content: Content<Progress> = serde_json::from_slice(&disk::read(path)?)?;
+fn read(path: &Path, cluster: ClusterId) -> io::Result<Vec<(Color, Progress)>> {
+    let bytes = disk::read(path)?;
+    if let Version { version: 1 } = serde_json::from_slice(&bytes)? {
+        return Ok(Vec::new());
+    }
+    let content: Content<Progress> = serde_json::from_slice(&bytes)?;
     if content.version != VERSION || content.cluster != cluster {
         return Err(io::Error::other("it is of another version or cluster"));
     }
-    Ok(content)
+    Ok(content.colors)
 }
 
 fn write(path: &Path, content: &Content<&Progress>) -> io::Result<()> {
