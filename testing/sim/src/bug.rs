@@ -1,6 +1,7 @@
 //! Bugs of cores, engine, links and clients, planted to see that the invariants find them. Release builds have none of
 //! this.
 
+use flexlog_engine::planted::Bug as JobBug;
 use flexlog_planted::plant;
 use flexlog_replica::planted::Bug as ReplicaBug;
 use flexlog_sequencer::planted::Bug as LeaderBug;
@@ -255,6 +256,14 @@ pub enum Bug {
     RewriteLosesChanges,
     /// See [`ReplicaBug::PagesAreNotAwaited`].
     PagesAreNotAwaited,
+    /// See [`JobBug::RetentionIgnoresCompaction`].
+    RetentionIgnoresCompaction,
+    /// See [`JobBug::CompactionIgnoresTags`].
+    CompactionIgnoresTags,
+    /// See [`JobBug::KeysExpireEarly`].
+    KeysExpireEarly,
+    /// Leaders take their clocks for one, as if they read a wall clock that is wrong on some machines.
+    ClocksLookAlike,
 }
 
 impl Bug {
@@ -280,6 +289,16 @@ impl Bug {
                 | Self::LearnerLosesRemovals
                 | Self::MoveKeepsRemoved
                 | Self::StableOmitsRemovals
+        )
+    }
+
+    pub(crate) fn needs_jobs(self) -> bool {
+        matches!(
+            self,
+            Self::RetentionIgnoresCompaction
+                | Self::CompactionIgnoresTags
+                | Self::KeysExpireEarly
+                | Self::ClocksLookAlike
         )
     }
 
@@ -400,6 +419,9 @@ impl Bug {
             Some(Self::ForgottenTagStaysInPage) => plant(Some(ReplicaBug::ForgottenTagStaysInPage)),
             Some(Self::RewriteLosesChanges) => plant(Some(ReplicaBug::RewriteLosesChanges)),
             Some(Self::PagesAreNotAwaited) => plant(Some(ReplicaBug::PagesAreNotAwaited)),
+            Some(Self::RetentionIgnoresCompaction) => plant(Some(JobBug::RetentionIgnoresCompaction)),
+            Some(Self::CompactionIgnoresTags) => plant(Some(JobBug::CompactionIgnoresTags)),
+            Some(Self::KeysExpireEarly) => plant(Some(JobBug::KeysExpireEarly)),
             _ => plant(bug.filter(|bug| *bug == Self::RestartForgetsCommit)),
         }
     }

@@ -37,6 +37,8 @@ pub(crate) struct Outside<'a> {
     pub(crate) payload: u64,
     /// Most records are large.
     pub(crate) is_bulk: bool,
+    /// Records have keys for compaction, and idempotency keys.
+    pub(crate) has_keys: bool,
     /// One in so many appends has a condition; none where it is 0.
     pub(crate) conditions: u64,
     pub(crate) load: Load,
@@ -639,7 +641,12 @@ pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
         }
         let tags = if world.chooser.one_in(world.load.tagged) { world.chooser.between(1, 3) } else { 0 };
         let record = Record::with_tags(Bytes::from(payload), (0..tags).filter_map(nth_tag).collect()).ok()?;
-        records.push(with_attributes(with_extensions(record)?));
+        let record = with_extensions(record)?;
+        records.push(with_attributes(if world.has_keys {
+            crate::jobs::with_keys(record, world.chooser)?
+        } else {
+            record
+        }));
     }
     Some(records)
 }

@@ -123,6 +123,8 @@ pub(crate) struct Kind {
     pub(crate) applications: u64,
     /// They are cloned and frozen, and vanish.
     pub(crate) clones: bool,
+    /// Leaders keep time, and the replicas run the background jobs.
+    pub(crate) jobs: bool,
     /// Colors are moved, and cuts taken.
     pub(crate) transfers: bool,
     /// Areas have three or four segments and unlimited SSDs, and clients append in bulk.
@@ -214,6 +216,7 @@ impl Kind {
             conditions: if needs(Bug::needs_conditions) { 3 } else { of("conditions").pick(&[0, 1, 2, 3, 6]) },
             initiators: if needs(Bug::needs_decisions) { 2 } else { of("initiators").pick(&[0, 0, 0, 1, 2]) },
             applications: if needs(Bug::needs_applications) || clones { 2 } else { of("applications").below(3) },
+            jobs: needs(Bug::needs_jobs) || config.jobs || is_plain && of("jobs").one_in(3),
             transfers,
             small_areas,
             many_files,

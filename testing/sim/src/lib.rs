@@ -25,6 +25,7 @@ mod forged;
 mod history;
 mod initiator;
 mod invariants;
+mod jobs;
 mod joining;
 mod kind;
 mod leading;
@@ -87,6 +88,8 @@ pub struct Config {
     pub small_areas: bool,
     /// Whether every run moves a bulk load to SSD files at once, so that they are merged. Otherwise only some do.
     pub many_files: bool,
+    /// Whether every run has the background jobs. Otherwise only some do.
+    pub jobs: bool,
     /// Whether the run is of `flexlog serve` nodes, whose tree the planner shapes.
     pub nodes: bool,
     /// Whether to keep the text of the last events, and to hash that of all. It is slower.
@@ -110,6 +113,7 @@ impl Default for Config {
             transfers: false,
             small_areas: false,
             many_files: false,
+            jobs: false,
             nodes: false,
             record: false,
             bug: None,
@@ -240,6 +244,12 @@ pub struct Counts {
     pub degradations: u64,
     /// Faults during which liveness was checked.
     pub lasting_faults: u64,
+    /// The requests of background jobs to trim colors, release keys and remove records.
+    pub job_trims: u64,
+    /// See [`Self::job_trims`].
+    pub job_releases: u64,
+    /// See [`Self::job_trims`].
+    pub job_removals: u64,
 }
 
 impl std::ops::AddAssign for Counts {
@@ -286,6 +296,9 @@ impl std::ops::AddAssign for Counts {
         self.drained_nodes += other.drained_nodes;
         self.degradations += other.degradations;
         self.lasting_faults += other.lasting_faults;
+        self.job_trims += other.job_trims;
+        self.job_releases += other.job_releases;
+        self.job_removals += other.job_removals;
     }
 }
 

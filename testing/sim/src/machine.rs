@@ -20,6 +20,7 @@ use uuid::Uuid;
 use crate::bug::Bug;
 use crate::commit_file::CommitFile;
 use crate::invariants::restaged::Restaged;
+use crate::jobs::RunningJobs;
 use crate::metadata::{Judge, Metadata};
 use crate::rot::Found;
 use crate::store::{Engine, Observed, SimStore};
@@ -53,6 +54,7 @@ pub(crate) struct Member {
     /// Pending work for other threads.
     pub(crate) job: Option<(StoreAt, Background)>,
     pub(crate) reads: Vec<SlowRead>,
+    pub(crate) jobs: Option<RunningJobs>,
     /// The newest incarnation that asked it to seal, and the one that it has sealed to.
     pub(crate) sealing: Option<Incarnation>,
     pub(crate) follows: Option<Incarnation>,
@@ -419,6 +421,7 @@ impl Machine {
         let engine = Engine::new(vec![member.with_damage(damage).with_recorder(recorder)], position);
         self.process = Process::Up(Box::new(Member {
             engine: if self.has_fast_path { engine.with_fast_path() } else { engine },
+            jobs: None,
             inspected: 0,
             is_stirred: true,
             checked_removals: None,

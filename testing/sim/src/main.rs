@@ -52,6 +52,9 @@ struct Arguments {
     /// Move a bulk load to SSD files at once in every run, so that they are merged and rewritten.
     #[arg(long, conflicts_with_all = ["scenario", "small_areas", "nodes"])]
     many_files: bool,
+    /// Run the background jobs in every run.
+    #[arg(long, conflicts_with = "scenario")]
+    jobs: bool,
     /// Run clusters of `flexlog serve` nodes, with the planner and with faults of whole nodes and zones.
     #[arg(long, conflicts_with_all = ["scenario", "fixed", "one", "transfers", "small_areas", "members"])]
     nodes: bool,
@@ -132,6 +135,7 @@ fn smaller(seed: u64, config: Config, arguments: &Arguments, out: &mut impl Writ
     flags.push_str(if small.transfers { " --transfers" } else { "" });
     flags.push_str(if small.small_areas { " --small-areas" } else { "" });
     flags.push_str(if small.many_files { " --many-files" } else { "" });
+    flags.push_str(if small.jobs { " --jobs" } else { "" });
     flags.push_str(if small.nodes { " --nodes" } else { "" });
     if small.members != Config::default().members {
         flags.push_str(&format!(" --members {}", small.members));
@@ -158,6 +162,7 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         transfers: arguments.transfers,
         small_areas: arguments.small_areas,
         many_files: arguments.many_files,
+        jobs: arguments.jobs,
         nodes: arguments.nodes,
         bug: arguments.bug,
         scenario: arguments.scenario,
@@ -246,6 +251,8 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
     )?;
     let Counts { clones, frozen, vanished, resent, .. } = counts;
     writeln!(out, "clients: {clones} clones, {frozen} frozen, {vanished} vanished, {resent} appends resent")?;
+    let Counts { job_trims, job_releases, job_removals, .. } = counts;
+    writeln!(out, "jobs: {job_trims} trims, {job_releases} releases of keys, {job_removals} removals")?;
     if arguments.nodes {
         summarize_nodes(&counts, out)?;
     }

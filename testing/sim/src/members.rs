@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use flexlog_engine::Message;
+use flexlog_engine::{Message, OWN};
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure};
 use flexlog_protocol::fast_path::Notice;
 use flexlog_protocol::journal::IDLE_COLORS_LEVEL;
@@ -414,6 +414,12 @@ impl World {
                 && at == 0
             {
                 appended.voids.clear();
+            }
+            if conn == OWN
+                && let Some(jobs) = self.member(at).and_then(|member| member.jobs.as_ref())
+            {
+                jobs.on_answer(original);
+                continue;
             }
             let answer = match (self.conns.get(&conn), original) {
                 (None, _) => continue,

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flexlog_protocol::quota::{EXPIRED_KEYS_TAG, KEY_PREFIX};
 use flexlog_protocol::transfer::TagState;
 use flexlog_protocol::{
     Append, Color, Condition, Extended, Guard, Lsn, Record, SeqNum, SessionId, ShardId, Tag, Token,
@@ -178,7 +179,12 @@ impl Model {
     /// them is gone.
     pub(crate) fn shows(&self, color: Color, number: SeqNum, record: &Record, tag: Option<&Tag>) -> bool {
         let is_there = |tag: &Tag| self.trims.get(&(color, tag.clone())).is_none_or(|upto| *upto < number);
-        let somewhere = record.tags().is_empty() || record.tags().iter().any(is_there);
+        let is_key = |tag: &Tag| tag.as_bytes().starts_with(KEY_PREFIX.as_bytes());
+        let have_keys_expired = || Tag::new(EXPIRED_KEYS_TAG).is_ok_and(|expired| !is_there(&expired));
+        // An expired key holds no record that has other tags.
+        let holds =
+            |tag: &Tag| is_there(tag) && (!is_key(tag) || record.tags().iter().all(is_key) || !have_keys_expired());
+        let somewhere = record.tags().is_empty() || record.tags().iter().any(holds);
         somewhere && tag.is_none_or(|tag| record.has_tag(tag) && is_there(tag))
     }
 }

@@ -66,7 +66,8 @@ impl World {
     /// The records of a color that a member has settled, if the cluster can remove them.
     fn removable(&self, at: usize, color: Color) -> Option<Vec<SeqNum>> {
         let shard = self.history.home(at);
-        let is_wanted = self.config.bug.is_none_or(Bug::needs_removals);
+        // The checks of compaction take each record for seen by the cleaner.
+        let is_wanted = self.config.bug.is_none_or(Bug::needs_removals) && !self.is_compacted(color);
         if !is_wanted || self.history.phase(shard, color) != Phase::Open {
             return None;
         }

@@ -21,6 +21,7 @@ use crate::faults::Fault;
 use crate::history::History;
 use crate::initiator::Initiator;
 use crate::invariants::{Checked, Violation, i10_recovery, i12_bounds};
+use crate::jobs::{self, JobsTruth};
 use crate::kind::Kind;
 use crate::links::Links;
 use crate::machine::{Machine, Member, OpenFailure, Storage, replica_id};
@@ -78,6 +79,8 @@ pub(crate) enum Action {
     Reader(usize),
     Initiator(usize),
     Application(usize),
+    /// The background jobs of a replica's process continue.
+    Jobs(usize),
     /// A step of a color's move, or of a cut.
     Tool(usize),
     /// A step of a node's supervisor, or of a controller.
@@ -123,6 +126,8 @@ pub(crate) struct World {
     pub(crate) applications: Vec<Application>,
     pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) transfers: Transfers,
+    /// `None` in a run without background jobs.
+    pub(crate) jobs: Option<JobsTruth>,
     pub(crate) conns: BTreeMap<ConnId, Owner>,
     next_conn: u64,
     /// An injected failure of a medium has occurred, so the power fails before the next event.
@@ -148,6 +153,9 @@ impl World {
         let script = config.scenario;
         script.into_iter().for_each(|script| script.set(&mut kind, config));
         probes::attach(&chooser, &kind);
+        if kind.jobs {
+            jobs::set_limits(chooser.stream("intervals of jobs"));
+        }
         let shape = if let Some(script) = script {
             script.shape(&kind)
         } else if config.nodes {
@@ -211,6 +219,7 @@ impl World {
         let readers = (0..chooser.between(1, 3)).map(|_| Reader::default()).collect();
         Self {
             config,
+            jobs: kind.jobs.then(JobsTruth::default),
             kind,
             aiming: Aiming::new(chooser.stream("schedule of faults")),
             chooser,
@@ -344,6 +353,10 @@ impl World {
                 .filter(|at| !self.readers[*at].auditor)
                 .map(|at| (Action::Reader(at), load.readers)),
         );
+        if self.kind.jobs {
+            let runs = |at: &usize| self.member(*at).is_some() && self.machines[*at].still_until <= self.history.event;
+            options.extend((0..self.machines.len()).filter(runs).map(|at| (Action::Jobs(at), 3)));
+        }
         if self.kind.transfers {
             self.tool_options(&mut options);
         }
@@ -446,6 +459,7 @@ impl World {
 
     /// Executes one event.
     pub(crate) fn act(&mut self, action: Action) -> Checked {
+        self.set_clocks();
         self.history.event += 1;
         let event = self.history.event;
         self.record(|| format!("{event:6} {action:?}"));
@@ -485,6 +499,7 @@ impl World {
                 }
             }
             Action::Application(at) => self.application_acts(at)?,
+            Action::Jobs(at) => self.run_jobs(at)?,
             Action::Tool(at) => self.tool_acts(at)?,
             Action::Node(step) => self.node_step(step)?,
             Action::Fault(fault) => self.fault(fault)?,
@@ -503,9 +518,9 @@ impl World {
     /// Splits the world into the clients' environment and the clients.
     pub(crate) fn users(&mut self) -> (Outside<'_>, &mut [Client], &mut [Reader], &mut [Initiator]) {
         let Self { chooser, history, net, shape, kind, .. } = self;
-        let Kind { payload, conditions, load, .. } = *kind;
+        let Kind { payload, conditions, load, jobs: has_keys, .. } = *kind;
         let is_bulk = kind.small_areas || kind.many_files || kind.full_stores;
-        let outside = Outside { chooser, history, net, shape, payload, is_bulk, conditions, load };
+        let outside = Outside { chooser, history, net, shape, payload, is_bulk, has_keys, conditions, load };
         (outside, &mut self.clients, &mut self.readers, &mut self.initiators)
     }
 

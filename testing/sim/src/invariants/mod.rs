@@ -30,6 +30,7 @@ pub(crate) mod i24_commits_are_not_discarded;
 pub(crate) mod i25_majority_stays_available;
 pub(crate) mod i26_removed_stays_gone;
 pub(crate) mod i27_idle_colors_cost_nothing;
+pub(crate) mod i28_nothing_expires_early;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -93,6 +94,8 @@ pub enum Invariant {
     RemovedStaysGone,
     /// I27: the entries that a step visits do not depend on idle colors.
     IdleColorsCostNothing,
+    /// I28: no job removes what another feature still needs, and nothing expires early.
+    NothingExpiresEarly,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -140,6 +143,7 @@ impl fmt::Display for Invariant {
             Self::MajorityStaysAvailable => "I25 (a majority stays available)",
             Self::RemovedStaysGone => "I26 (removed stays gone)",
             Self::IdleColorsCostNothing => "I27 (idle colors cost nothing)",
+            Self::NothingExpiresEarly => "I28 (nothing expires early)",
             Self::Links => "links",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",

@@ -1,10 +1,10 @@
-//! Finishes abandoned atomic appends with the real [`Sweeper`], as a server does.
+//! Finishes abandoned atomic appends with the real [`Sweeper`] and [`Plan::finish`], as a server does.
 
-use std::collections::BTreeSet;
+use std::cell::Cell;
 
-use flexlog_engine::abandoned::{LOOK_MICROS, Plan, Sweep, Sweeper};
-use flexlog_protocol::api::{Answer, Request};
-use flexlog_protocol::{Note, Time, Token};
+use flexlog_engine::jobs::abandoned::{LOOK_MICROS, Part, Plan, Shards, Sweep, Sweeper};
+use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::{Note, ShardId, Time, Token};
 use flexlog_replica::Replica;
 
 use super::SWEEPER;
@@ -97,51 +97,87 @@ impl World {
     }
 }
 
-async fn run(port: Port, member: usize, own: usize, plan: Plan) -> Step {
+async fn run(port: Port, member: usize, own: usize, mut plan: Plan) -> Step {
     let conn = port.conn;
-    for session in plan.sessions {
+    for &session in &plan.sessions {
         let request = Request::CloseSession { shard: shard_id(own), session };
         port.with(move |world| world.outside().request(conn, member, request)).await;
     }
-    for (decision, color) in plan.parts {
-        let commit = write(&port, shard_of(decision.shard), Note::Decide { decision, commit: false }).await?;
-        write(&port, own, Note::Resolve { color, decision, commit }).await?;
+    if port.with(|world| world.is_bug(Bug::AbandonedCommitsStay)).await {
+        plan.commits.clear();
     }
-    if plan.commits.is_empty() || port.with(|world| world.is_bug(Bug::AbandonedCommitsStay)).await {
-        return Ok(());
-    }
-    forget(&port, own, plan.commits).await
-}
-
-async fn forget(port: &Port, own: usize, commits: BTreeSet<Token>) -> Step {
-    let listed = port.with(move |world| {
-        if world.is_bug(Bug::SweepAsksOnlyItsShard) {
-            return vec![own];
-        }
-        Vec::from_iter((0..world.shape.shards.len()).filter(|at| world.shape.shards[*at].is_open))
-    });
-    let shards = listed.await;
-    let mut sweep = Sweep::new(commits, shards.iter().copied().map(shard_id));
-    for (&shard, member) in shards.iter().zip(port.members(&shards).await) {
-        write_at(port, member, Sweep::barrier(shard_id(shard), port.fresh_id().await)).await?;
-        let parts = port.with(move |world| Some(Vec::from_iter(world.own_member(member)?.pending_parts(None))));
-        for note in sweep.on_parts(shard_id(shard), parts.await.ok_or(Stop::GivesUp)?) {
-            write(port, shard, note).await?;
-        }
-    }
-    let mut last = None;
-    for note in sweep.finish() {
-        let Note::Forget { decision } = note else { continue };
-        port.with(move |world| i08::forgotten(&mut world.history, decision)).await?;
-        write(port, own, note).await?;
-        last = Some(decision);
-    }
+    let shards = PortShards { port, own, stop: Cell::new(None), forgotten: Cell::new(None) };
+    let _ = plan.finish(shard_id(own), &shards).await;
+    let PortShards { port, stop, forgotten, .. } = shards;
+    stop.into_inner().map_or(Ok(()), Err)?;
 
     // A client thaws, and repeats a commit whose answer it has missed.
-    let Some(decision) = last else { return Ok(()) };
-    let commit = write(port, own, Note::Decide { decision, commit: true }).await?;
+    let Some(decision) = forgotten.get() else { return Ok(()) };
+    let commit = write(&port, own, Note::Decide { decision, commit: true }).await?;
     let how = || "its client repeats the commit".to_owned();
     Ok(port.with(move |world| i08::seen(&mut world.history, decision, commit, how)).await?)
+}
+
+/// The shards, as the sweeper of the shard `own` reaches them.
+struct PortShards {
+    port: Port,
+    own: usize,
+    /// Why a request has failed. A violation outranks the others.
+    stop: Cell<Option<Stop>>,
+    forgotten: Cell<Option<Token>>,
+}
+
+impl PortShards {
+    async fn attempt<T>(&self, step: impl Future<Output = Step<T>>) -> Result<T, Failure> {
+        step.await.map_err(|stop| {
+            self.stop.set(self.stop.take().filter(|earlier| matches!(earlier, Stop::Broken(_))).or(Some(stop)));
+            Failure::NotReady(String::new())
+        })
+    }
+}
+
+impl Shards for PortShards {
+    async fn list(&self) -> Result<Vec<ShardId>, Failure> {
+        let own = self.own;
+        let listed = self.port.with(move |world| {
+            let is_listed = |at: &usize| {
+                world.shape.shards[*at].is_open && (*at == own || !world.is_bug(Bug::SweepAsksOnlyItsShard))
+            };
+            (0..world.shape.shards.len()).filter(is_listed).map(shard_id).collect()
+        });
+        Ok(listed.await)
+    }
+
+    async fn write(&self, shard: ShardId, notes: &[Note]) -> Result<Vec<bool>, Failure> {
+        let write_all = async {
+            let mut outcomes = Vec::new();
+            for note in notes {
+                if let Note::Forget { decision } = *note {
+                    self.port.with(move |world| i08::forgotten(&mut world.history, decision)).await?;
+                    self.forgotten.set(Some(decision));
+                }
+                outcomes.push(write(&self.port, shard_of(shard), note.clone()).await?);
+            }
+            Ok(outcomes)
+        };
+        self.attempt(write_all).await
+    }
+
+    async fn decide(&self, shard: ShardId, decisions: &[Token]) -> Result<Vec<bool>, Failure> {
+        self.write(shard, &Vec::from_iter(decisions.iter().map(|&decision| Note::Decide { decision, commit: false })))
+            .await
+    }
+
+    async fn pending_parts(&self, shard: ShardId) -> Result<Vec<Part>, Failure> {
+        let ask = async {
+            let member = self.port.members(&[shard_of(shard)]).await[0];
+            write_at(&self.port, member, Sweep::barrier(shard, self.port.fresh_id().await)).await?;
+            let parts =
+                self.port.with(move |world| Some(Vec::from_iter(world.own_member(member)?.pending_parts(None))));
+            parts.await.ok_or(Stop::GivesUp)
+        };
+        self.attempt(ask).await
+    }
 }
 
 async fn write(port: &Port, shard: usize, note: Note) -> Step<bool> {

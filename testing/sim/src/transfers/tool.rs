@@ -172,7 +172,7 @@ impl Port {
             ids.push(id);
         }
         for id in ids {
-            match self.answer(|answer| id_of(answer) == Some(id)).await? {
+            match self.answer(|answer| answer.id() == Some(id)).await? {
                 Answer::Failed { .. } => return Err(Stop::GivesUp),
                 answer => answers.push(answer),
             }
@@ -233,7 +233,7 @@ impl Port {
             Some(id)
         });
         let Some(id) = sent.await else { return Ok(()) };
-        match self.answer(|answer| id_of(answer) == Some(id)).await? {
+        match self.answer(|answer| answer.id() == Some(id)).await? {
             Answer::Noted { .. } => Ok(()),
             _ => Err(Stop::GivesUp),
         }
@@ -261,16 +261,5 @@ impl Port {
             from = covered;
         }
         Ok(all)
-    }
-}
-
-fn id_of(answer: &Answer) -> Option<RequestId> {
-    match answer {
-        Answer::Noted { id, .. }
-        | Answer::Aux { id, .. }
-        | Answer::Delivered { id, .. }
-        | Answer::SessionOpened { id, .. }
-        | Answer::Failed { id, .. } => Some(*id),
-        _ => None,
     }
 }

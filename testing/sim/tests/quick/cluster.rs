@@ -99,6 +99,15 @@ fn the_smallest_areas_take_a_bulk_load() {
 }
 
 #[test]
+fn background_jobs_trim_release_and_compact_together() {
+    let mut counts = Counts::default();
+    for seed in seeds(1, 200) {
+        counts += survives(seed, Config { jobs: true, ..Config::default() }).counts;
+    }
+    assert!(counts.job_trims > 0 && counts.job_releases > 0 && counts.job_removals > 0, "{counts:?}");
+}
+
+#[test]
 fn files_are_merged_and_their_blocks_repaired() {
     let mut counts = Counts::default();
     for seed in seeds(1, 200) {

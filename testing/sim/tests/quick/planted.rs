@@ -132,6 +132,9 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::TagTrimNotReported => &[I::AlikeBelowStable],
         // It takes numbers for lost that an uncommitted entry has given, or gives them again.
         Bug::EndLoadedTooEarly => &[I::OneNumberOneRecord, I::AlikeBelowStable],
+        Bug::RetentionIgnoresCompaction | Bug::CompactionIgnoresTags | Bug::KeysExpireEarly | Bug::ClocksLookAlike => {
+            &[I::NothingExpiresEarly]
+        }
         Bug::MoveKeepsRemoved => &[I::RemovedStaysGone],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
