@@ -11,45 +11,33 @@
 //! in these modules, each such server counts as a process.
 
 mod access;
-mod batcher;
-mod catalog;
+mod colors;
 mod connections;
 mod control;
-mod creation;
 mod decisions;
-mod deletion;
 mod dialer;
 mod driver;
 mod fence;
 mod finalizer;
-mod finder;
 mod follow;
 mod handover;
 mod jobs;
-mod label_queue;
-mod labels;
 mod lifecycle;
 mod lost_shards;
 mod mode;
 mod monitor;
-mod operations;
 mod outbox;
 mod peers;
 mod piggyback;
-mod placement;
 mod polling;
 mod position;
-mod predecessor;
 mod reconcile;
 mod relay;
 mod requests;
-mod settings;
 mod siblings;
 mod since;
 mod status;
 mod throttle;
-mod tombstones;
-mod topics;
 mod views;
 
 use std::cell::Cell;
@@ -69,23 +57,29 @@ use tokio::task::{JoinHandle, spawn_local};
 #[cfg(feature = "raft")]
 pub(crate) use self::access::is_process_name;
 use self::access::{Origin, RequestFilter, Rights};
-use self::catalog::Catalog;
+use self::colors::catalog::Catalog;
+use self::colors::creation::Creator;
+use self::colors::deletion::Deleter;
+pub(crate) use self::colors::deletion::DeletionQueue;
+use self::colors::finder::Finder;
+use self::colors::operations::Transfers;
+#[cfg(feature = "raft")]
+pub(crate) use self::colors::operations::{failure, reply};
+use self::colors::settings::SettingsKeeper;
+pub(crate) use self::colors::settings::settings_of;
+use self::colors::topics::Topics;
 use self::connections::Connections;
 #[cfg(feature = "raft")]
 pub(crate) use self::connections::{HANDSHAKE_TIMEOUT, next_connection};
 use self::control::ControlHandler;
 #[cfg(feature = "raft")]
 pub(crate) use self::control::NodeControl;
-use self::creation::Creator;
 use self::decisions::Decisions;
-use self::deletion::Deleter;
-pub(crate) use self::deletion::DeletionQueue;
 #[cfg(feature = "raft")]
 pub(crate) use self::dialer::Dialer;
 use self::driver::Driver;
 #[cfg(feature = "raft")]
 pub(crate) use self::finalizer::processes;
-use self::finder::Finder;
 use self::follow::Follower;
 pub(crate) use self::follow::{address_of, revision};
 pub(crate) use self::handover::Directory;
@@ -99,21 +93,15 @@ pub(crate) use self::jobs::{holds, retention_file};
 use self::lifecycle::{Lifecycle, State};
 pub(crate) use self::mode::Mode;
 use self::monitor::Monitor;
-use self::operations::Transfers;
-#[cfg(feature = "raft")]
-pub(crate) use self::operations::{failure, reply};
 use self::peers::LinkEvents;
 #[cfg(feature = "raft")]
 pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
 use self::requests::{Dispatcher, MetadataRequests};
-use self::settings::SettingsKeeper;
-pub(crate) use self::settings::settings_of;
 pub(crate) use self::siblings::Siblings;
 use self::status::StatusReporter;
 pub(crate) use self::throttle::Throttle;
-use self::topics::Topics;
 use crate::access::Access;
 use crate::access::caller::Credential;
 use crate::admission::Ticket;

@@ -32,11 +32,11 @@ use self::delayed::DelayedRequests;
 use self::quota::TagQuota;
 use self::sessions::Sessions;
 use super::NodeConnector;
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
+use super::colors::finder::Query;
 use super::connections::Connections;
 use super::decisions::Decisions;
 use super::driver::{Driver, ticks};
-use super::finder::Query;
 use super::mode::Mode;
 use super::requests::{Client, Dispatcher};
 use crate::access::audit::{AuditKey, Outcome, Requester};
@@ -56,7 +56,7 @@ const AUDIT_EVERY: Duration = Duration::from_secs(10);
 const MAX_NAMES: usize = 1 << 16;
 
 /// Passes on the requests that roles and rate limits allow, and refuses or delays the others.
-pub(super) struct RequestFilter {
+pub(crate) struct RequestFilter {
     backlogs: backlog::Backlogs,
     decisions: Decisions,
     rights: Rc<Rights>,
@@ -64,7 +64,7 @@ pub(super) struct RequestFilter {
 }
 
 impl RequestFilter {
-    pub(super) fn new(decisions: Decisions, rights: &Rc<Rights>, dispatcher: &Rc<Dispatcher>) -> Self {
+    pub(crate) fn new(decisions: Decisions, rights: &Rc<Rights>, dispatcher: &Rc<Dispatcher>) -> Self {
         Self {
             backlogs: backlog::Backlogs::default(),
             decisions,
@@ -76,25 +76,25 @@ impl RequestFilter {
 
 /// A client's credential and address. They follow its connection to another thread, and its relays.
 #[derive(Clone, Debug)]
-pub(super) struct Origin {
-    pub(super) credential: Credential,
+pub(crate) struct Origin {
+    pub(crate) credential: Credential,
     /// The IP address, without the port.
     from: Arc<str>,
     /// The value of [`Policy::since`] when the client was admitted.
     since: u64,
     /// A revision of the metadata from before the handshake; `None` for a client in this process.
-    pub(super) opened_at: Option<Revision>,
+    pub(crate) opened_at: Option<Revision>,
 }
 
 impl Origin {
-    pub(super) fn new(policy: &Policy, credential: Credential, peer: &str) -> Self {
+    pub(crate) fn new(policy: &Policy, credential: Credential, peer: &str) -> Self {
         let from = peer.parse().map_or_else(|_| peer.into(), |address: SocketAddr| address.ip().to_string().into());
         Self { credential, from, since: policy.since, opened_at: None }
     }
 }
 
 /// The authentication state of one client connection.
-pub(super) struct ClientAuth {
+pub(crate) struct ClientAuth {
     origin: RefCell<Origin>,
     arrived: Instant,
     /// The caller, cached with the policy version that it was derived from.
@@ -106,15 +106,15 @@ pub(super) struct ClientAuth {
     /// The reason why the connection must be closed.
     close_reason: RefCell<Option<CloseReason>>,
     /// The connection counts towards its principal's share of the process's slots.
-    pub(super) needs_slot: Cell<bool>,
+    pub(crate) needs_slot: Cell<bool>,
     /// Its entries in the counts of its principal's connections.
     counted: RefCell<Vec<Counted>>,
-    pub(super) delayed: DelayedRequests,
+    pub(crate) delayed: DelayedRequests,
 }
 
 /// Why the server closes a connection for rights.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum CloseReason {
+pub(crate) enum CloseReason {
     #[error("its principal has lost a role")]
     LostRole,
     #[error("rights were turned {}", if *.is_on { "on" } else { "off" })]
@@ -124,7 +124,7 @@ pub(super) enum CloseReason {
 }
 
 impl ClientAuth {
-    pub(super) fn new(origin: Origin) -> Self {
+    pub(crate) fn new(origin: Origin) -> Self {
         Self {
             origin: RefCell::new(origin),
             arrived: Instant::now(),
@@ -138,17 +138,17 @@ impl ClientAuth {
         }
     }
 
-    pub(super) fn origin(&self) -> Origin {
+    pub(crate) fn origin(&self) -> Origin {
         self.origin.borrow().clone()
     }
 
     /// The reason why the connection must be closed now, if there is one.
-    pub(super) fn close_reason(&self) -> Option<CloseReason> {
+    pub(crate) fn close_reason(&self) -> Option<CloseReason> {
         self.close_reason.borrow().clone().filter(|_| !self.is_changing_policy.get())
     }
 
     /// Releases what the connection holds. A task may keep the client for longer.
-    pub(super) fn on_closed(&self) {
+    pub(crate) fn on_closed(&self) {
         self.delayed.cancel();
         self.counted.take();
     }
@@ -175,7 +175,7 @@ pub(crate) fn is_process_name<'a>(name: &str, mut positions: impl Iterator<Item 
 }
 
 /// A server's own access control state: who its clients are, and what they own.
-pub(super) struct Rights {
+pub(crate) struct Rights {
     /// A cache of color names, in composed Unicode form.
     names: RefCell<Cache<Color, Arc<str>>>,
     /// A cache of the colors that are partitions of topics, or hold the cursors of one.
@@ -195,7 +195,7 @@ pub(super) struct Rights {
 }
 
 impl Rights {
-    pub(super) fn new(
+    pub(crate) fn new(
         name: &str,
         access: &Arc<Access>,
         driver: &Rc<Driver>,
@@ -219,7 +219,7 @@ impl Rights {
         }
     }
 
-    pub(super) fn start(self: &Rc<Self>, metadata: &Arc<dyn Metadata>, connect: &NodeConnector) {
+    pub(crate) fn start(self: &Rc<Self>, metadata: &Arc<dyn Metadata>, connect: &NodeConnector) {
         spawn_local(Rc::clone(self).review_connections());
         if self.mode.maintains_access() {
             spawn_local(Arc::clone(&self.access).follow(Arc::clone(metadata), self.catalog.shared_local()));
@@ -229,12 +229,12 @@ impl Rights {
     }
 
     /// The state that all servers of the process share.
-    pub(super) fn access(&self) -> &Arc<Access> {
+    pub(crate) fn access(&self) -> &Arc<Access> {
         &self.access
     }
 
     /// Has all incoming links closed when rights are turned on.
-    pub(super) fn note_unproven_link(&self) {
+    pub(crate) fn note_unproven_link(&self) {
         self.has_unproven_links.set(true);
     }
 
@@ -276,7 +276,7 @@ impl Rights {
     }
 
     /// The credential that a handshake proves.
-    pub(super) fn credential(&self, shown: Shown<'_>) -> Credential {
+    pub(crate) fn credential(&self, shown: Shown<'_>) -> Credential {
         let tree = self.catalog.tree();
         let positions = tree.positions.iter().map(|record| record.name.as_str());
         let claims_node = shown.claim != NodeClaim::None;
@@ -294,7 +294,7 @@ impl Rights {
     }
 
     /// Audits a peer that failed to authenticate as a node, and returns the reason for its refusal.
-    pub(super) fn unproven(&self, shown: Shown<'_>) -> String {
+    pub(crate) fn unproven(&self, shown: Shown<'_>) -> String {
         let why = match shown.claim {
             NodeClaim::None => "it did not authenticate as a node: update its program".to_owned(),
             _ if self.mode.is_keyed() && self.mode.is_node() => {
@@ -320,14 +320,14 @@ impl Rights {
     }
 
     /// Completes when rights are on.
-    pub(super) async fn rights_are_on(&self) {
+    pub(crate) async fn rights_are_on(&self) {
         // The sender lives in `self`.
         let _ = self.access.changes().wait_for(|policy| policy.is_on).await;
     }
 
     /// Removes the token from a connection's first requests, and answers it.
     #[inline]
-    pub(super) fn authenticate(&self, client: &Client, requests: &mut Vec<Request>) {
+    pub(crate) fn authenticate(&self, client: &Client, requests: &mut Vec<Request>) {
         if client.auth.is_past_token.get() {
             return;
         }
@@ -410,7 +410,7 @@ impl Rights {
     }
 
     /// Whether rights are on, and the client has authenticated as an admin of all colors.
-    pub(super) fn is_admin(&self, client: &Client) -> bool {
+    pub(crate) fn is_admin(&self, client: &Client) -> bool {
         if !self.access.is_on() || !client.auth.is_past_token.get() {
             return false;
         }
@@ -419,7 +419,7 @@ impl Rights {
     }
 
     /// Whether a client may learn the members of shards, which a status shows to every principal with a role.
-    pub(super) fn may_locate_shards(&self, client: &Client) -> bool {
+    pub(crate) fn may_locate_shards(&self, client: &Client) -> bool {
         !self.access.is_on() || !self.caller(client).roles.is_empty()
     }
 

@@ -47,7 +47,7 @@ const THREAD_FILES: usize = 8;
 const STORE_FILES: usize = 24;
 
 /// The connected clients.
-pub(super) struct Connections {
+pub(crate) struct Connections {
     next: Cell<u64>,
     clients: RefCell<FxHashMap<ConnId, Rc<Client>>>,
     /// Those that have sent only heartbeats.
@@ -61,7 +61,7 @@ pub(super) struct Connections {
 
 impl Connections {
     /// For a server with this number of stores.
-    pub(super) fn new(stores: usize) -> Self {
+    pub(crate) fn new(stores: usize) -> Self {
         Self {
             next: Cell::default(),
             clients: RefCell::default(),
@@ -96,26 +96,26 @@ impl Connections {
         }
     }
 
-    pub(super) fn review_later(&self, conn: ConnId) {
+    pub(crate) fn review_later(&self, conn: ConnId) {
         self.unreviewed.borrow_mut().insert(conn);
     }
 
-    pub(super) fn take_unreviewed(&self) -> Vec<Rc<Client>> {
+    pub(crate) fn take_unreviewed(&self) -> Vec<Rc<Client>> {
         let clients = self.clients.borrow();
         self.unreviewed.take().iter().filter_map(|conn| clients.get(conn).cloned()).collect()
     }
 
-    pub(super) fn all(&self) -> Vec<Rc<Client>> {
+    pub(crate) fn all(&self) -> Vec<Rc<Client>> {
         self.clients.borrow().values().cloned().collect()
     }
 
     /// The number of clients, excluding standbys.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.clients.borrow().len() - self.standbys.borrow().len()
     }
 
     /// Writes the engine's answers to their clients. `own` receives the answers to the server's internal requests.
-    pub(super) fn deliver(&self, engine: &mut Engine, mut own: impl FnMut(Answer)) {
+    pub(crate) fn deliver(&self, engine: &mut Engine, mut own: impl FnMut(Answer)) {
         let clients = self.clients.borrow();
         let mut answered = Vec::new();
         for (conn, answers) in engine.take_answers() {
@@ -131,7 +131,7 @@ impl Connections {
     }
 
     /// Waits until all connections are closed, for at most [`net::CLOSING_TIME`].
-    pub(super) async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         let deadline = Instant::now() + net::CLOSING_TIME;
         while !self.clients.borrow().is_empty() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -175,7 +175,7 @@ async fn receive(
 
 impl Server {
     /// Accepts clients and peers until the server stops.
-    pub(super) async fn listen(self: Rc<Self>, listener: Listener) {
+    pub(crate) async fn listen(self: Rc<Self>, listener: Listener) {
         // A position needs its peers' connections before it can serve. A single-process cluster does not, so it accepts
         // none until then.
         if self.mode.is_single_process() && self.serves().await.is_err() {
@@ -289,7 +289,7 @@ impl Server {
     }
 
     /// Serves what other threads hand over, until the server stops.
-    pub(super) async fn accept_handoffs(self: Rc<Self>, mut handoffs: mpsc::Receiver<Handoff>) {
+    pub(crate) async fn accept_handoffs(self: Rc<Self>, mut handoffs: mpsc::Receiver<Handoff>) {
         while let Some(Some(handoff)) = self.lifecycle.until_stopped(handoffs.recv()).await {
             spawn_local(Rc::clone(&self).accept_handoff(handoff));
         }
@@ -352,7 +352,7 @@ impl Server {
     }
 
     /// Serves a client in a new task, which is much smaller than that of a handshake. `requests` were already received.
-    pub(super) fn spawn_client(
+    pub(crate) fn spawn_client(
         self: Rc<Self>,
         connection: NodeConnection,
         requests: Vec<Request>,

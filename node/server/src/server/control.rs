@@ -19,7 +19,10 @@ use flexlog_tree_config::level::LEVEL;
 use flexlog_tree_config::nodes::{NodeState, Settings};
 use flexlog_tree_config::{Metadata, operations};
 
-use super::catalog::{Catalog, color_name};
+use super::colors::catalog::{Catalog, color_name};
+use super::colors::operations::{Transfers, failure, renew, reply};
+use super::colors::settings::SettingsKeeper;
+use super::colors::topics::Topics;
 use super::decisions::pending_page;
 use super::driver::Driver;
 use super::fence::Fence;
@@ -29,11 +32,8 @@ use super::jobs::rebalancer::Rebalancer;
 use super::lost_shards::give_up;
 use super::mode::Mode;
 use super::monitor::Monitor;
-use super::operations::{Transfers, failure, renew, reply};
 use super::position::{PositionHolder, witness};
 use super::reconcile::Roster;
-use super::settings::SettingsKeeper;
-use super::topics::Topics;
 
 /// The operations that concern a node rather than one of its servers.
 #[async_trait(?Send)]
@@ -50,24 +50,24 @@ pub(crate) trait NodeControl {
 }
 
 /// The parts of a server that operations reach.
-pub(super) struct ControlHandler {
-    pub(super) name: String,
-    pub(super) transfers: Transfers,
-    pub(super) topics: Topics,
-    pub(super) driver: Rc<Driver>,
-    pub(super) catalog: Rc<Catalog>,
-    pub(super) mode: Rc<Mode>,
-    pub(super) holder: Option<Rc<PositionHolder>>,
-    pub(super) rebalancer: Rc<Rebalancer>,
-    pub(super) settings: Rc<SettingsKeeper>,
-    pub(super) monitor: Rc<Monitor>,
-    pub(super) orphans: Rc<OrphanFinder>,
+pub(crate) struct ControlHandler {
+    pub(crate) name: String,
+    pub(crate) transfers: Transfers,
+    pub(crate) topics: Topics,
+    pub(crate) driver: Rc<Driver>,
+    pub(crate) catalog: Rc<Catalog>,
+    pub(crate) mode: Rc<Mode>,
+    pub(crate) holder: Option<Rc<PositionHolder>>,
+    pub(crate) rebalancer: Rc<Rebalancer>,
+    pub(crate) settings: Rc<SettingsKeeper>,
+    pub(crate) monitor: Rc<Monitor>,
+    pub(crate) orphans: Rc<OrphanFinder>,
 }
 
 impl ControlHandler {
     /// Executes an operation whose sender has the right to it. A change goes through `fence`, unless it names an id
     /// that is never reused, or only raises a value.
-    pub(super) async fn execute(&self, fence: &Fence, control: Control) -> Result<Bytes, Failure> {
+    pub(crate) async fn execute(&self, fence: &Fence, control: Control) -> Result<Bytes, Failure> {
         let Self { transfers, topics, catalog, mode, .. } = self;
         match control {
             // A start has migrated the cluster.

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::Identity;
 use super::access::Origin;
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
 use super::dialer::DIAL_TIMEOUT;
 use super::mode::Mode;
 use crate::access::Access;
@@ -38,7 +38,7 @@ fn decode((decision, color): EncodedPart) -> Option<Part> {
 }
 
 /// Answers [`Control::PendingParts`]. Of several members, the most advanced one has applied the caller's barrier.
-pub(super) fn pending_page(
+pub(crate) fn pending_page(
     engine: &Engine,
     shard: ShardId,
     after: Option<EncodedPart>,
@@ -54,7 +54,7 @@ fn unavailable(shard: ShardId) -> Failure {
 }
 
 /// A client of the cluster's shards, with a node's rights.
-pub(super) struct Decisions {
+pub(crate) struct Decisions {
     /// Has this server serve a connection.
     serve: Box<dyn Fn(NodeConnection, Origin)>,
     identity: Rc<Identity>,
@@ -64,7 +64,7 @@ pub(super) struct Decisions {
 }
 
 impl Decisions {
-    pub(super) fn new(
+    pub(crate) fn new(
         serve: impl Fn(NodeConnection, Origin) + 'static,
         identity: &Rc<Identity>,
         access: &Arc<Access>,
@@ -81,12 +81,12 @@ impl Decisions {
     }
 
     /// Asks the decision's shard whether an atomic append committed. Aborts it if it is undecided.
-    pub(super) async fn fetch(&self, decision: Token) -> Result<bool, Failure> {
+    pub(crate) async fn fetch(&self, decision: Token) -> Result<bool, Failure> {
         Ok(self.fetch_all(decision.shard, &[decision]).await? == [true])
     }
 
     /// Like [`Self::fetch`], for several decisions of one shard.
-    pub(super) async fn fetch_all(&self, shard: ShardId, decisions: &[Token]) -> Result<Vec<bool>, Failure> {
+    pub(crate) async fn fetch_all(&self, shard: ShardId, decisions: &[Token]) -> Result<Vec<bool>, Failure> {
         // A shard that was given up decides nothing any more.
         if self.addresses(shard).is_empty()
             && operations::shard(self.catalog.metadata(), shard).await.is_ok_and(|it| it.stage() == Stage::Removed)
@@ -98,7 +98,7 @@ impl Decisions {
     }
 
     /// Commits notes at a shard, and returns the outcome of each.
-    pub(super) async fn write(&self, shard: ShardId, notes: &[Note]) -> Result<Vec<bool>, Failure> {
+    pub(crate) async fn write(&self, shard: ShardId, notes: &[Note]) -> Result<Vec<bool>, Failure> {
         if notes.is_empty() {
             return Ok(Vec::new());
         }
@@ -106,7 +106,7 @@ impl Decisions {
     }
 
     /// The pending parts of a shard, including all that were acknowledged before this call.
-    pub(super) async fn pending_parts(&self, shard: ShardId) -> Result<Vec<Part>, Failure> {
+    pub(crate) async fn pending_parts(&self, shard: ShardId) -> Result<Vec<Part>, Failure> {
         self.at_any_member(shard, Member::pending_parts).await
     }
 

@@ -15,7 +15,7 @@ use crate::access::secret::NodeKey;
 use crate::transport::{NodeDialer, Transport};
 
 /// Timeout for probing another process.
-pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The transport and the credentials for connections to other processes.
 #[derive(Clone)]
@@ -34,17 +34,17 @@ impl Dialer {
         &self.key
     }
 
-    pub(super) fn transport(&self) -> &Transport {
+    pub(crate) fn transport(&self) -> &Transport {
         &self.transport
     }
 
     /// The equivalent for the client library.
-    pub(super) fn for_client(&self) -> NodeDialer {
+    pub(crate) fn for_client(&self) -> NodeDialer {
         NodeDialer::new(self.transport.clone(), self.key.clone())
     }
 
     /// A client for operations; `None` if the process is unreachable.
-    pub(super) async fn connect(&self, address: &str) -> Option<Cluster> {
+    pub(crate) async fn connect(&self, address: &str) -> Option<Cluster> {
         let builder = Client::builder().dialer(self.for_client());
         Some(Cluster::new(builder.clone().connect(address).await.ok()?, builder))
     }
@@ -54,11 +54,11 @@ impl Dialer {
     }
 
     /// Returns `None` unless the process accepts within [`DIAL_TIMEOUT`].
-    pub(super) async fn probe(&self, address: &str) -> Option<ClientConnection> {
+    pub(crate) async fn probe(&self, address: &str) -> Option<ClientConnection> {
         timeout(DIAL_TIMEOUT, self.dial(address)).await.ok()?.ok()
     }
 
-    pub(super) async fn reaches(&self, replica: &ReplicaRecord) -> bool {
+    pub(crate) async fn reaches(&self, replica: &ReplicaRecord) -> bool {
         // A replica without an address is in this process.
         let Some(address) = replica.addresses.first() else { return true };
         self.probe(address).await.is_some()

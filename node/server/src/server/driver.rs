@@ -32,13 +32,13 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// What a run of the engine means for the position.
 #[derive(Default)]
-pub(super) struct PositionEvents {
-    pub(super) serves: bool,
-    pub(super) claim_again: bool,
+pub(crate) struct PositionEvents {
+    pub(crate) serves: bool,
+    pub(crate) claim_again: bool,
 }
 
 /// The engine, with its clock, its wake-ups and its threads.
-pub(super) struct Driver {
+pub(crate) struct Driver {
     engine: RefCell<Engine>,
     /// Has the server run the engine, and pass its outputs to the other parts.
     run: Box<dyn Fn()>,
@@ -64,7 +64,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(engine: Engine, server: &str, run: impl Fn() + 'static) -> Self {
+    pub(crate) fn new(engine: Engine, server: &str, run: impl Fn() + 'static) -> Self {
         Self {
             engine: RefCell::new(engine),
             run: Box::new(run),
@@ -84,23 +84,23 @@ impl Driver {
         }
     }
 
-    pub(super) fn jobs(&self) -> &JobState {
+    pub(crate) fn jobs(&self) -> &JobState {
         &self.jobs
     }
 
-    pub(super) fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         Time(self.started.elapsed().as_micros() as u64)
     }
 
     /// Completes at the deadline; never if there is none.
-    pub(super) async fn sleep_until(&self, deadline: Option<Time>) {
+    pub(crate) async fn sleep_until(&self, deadline: Option<Time>) {
         match deadline {
             Some(at) => tokio::time::sleep_until((self.started + Duration::from_micros(at.0)).into()).await,
             None => std::future::pending().await,
         }
     }
 
-    pub(super) fn start(self: &Rc<Self>, fenced: Arc<Notify>) {
+    pub(crate) fn start(self: &Rc<Self>, fenced: Arc<Notify>) {
         spawn_local(Rc::clone(self).run_timer());
         spawn_local(Rc::clone(self).follow_fences(fenced));
         spawn_local(Rc::clone(self).resume());
@@ -111,33 +111,33 @@ impl Driver {
     }
 
     /// Passes an input to the engine, and runs it.
-    pub(super) fn step(&self, input: impl FnOnce(&mut Engine)) {
+    pub(crate) fn step(&self, input: impl FnOnce(&mut Engine)) {
         input(&mut self.engine.borrow_mut());
         self.run();
     }
 
     /// Runs the engine, and executes its outputs. These may reach any part, so the caller must hold no borrow.
-    pub(super) fn run(&self) {
+    pub(crate) fn run(&self) {
         (self.run)();
     }
 
     /// Schedules another run, after the current one's answers are sent.
-    pub(super) fn run_again(&self) {
+    pub(crate) fn run_again(&self) {
         self.unfinished.notify_one();
     }
 
     /// The borrow must not be held across [`Driver::run`] or an await.
-    pub(super) fn engine(&self) -> Ref<'_, Engine> {
+    pub(crate) fn engine(&self) -> Ref<'_, Engine> {
         self.engine.borrow()
     }
 
     /// For inputs, which take effect at the next [`Driver::run`].
-    pub(super) fn engine_mut(&self) -> RefMut<'_, Engine> {
+    pub(crate) fn engine_mut(&self) -> RefMut<'_, Engine> {
         self.engine.borrow_mut()
     }
 
     /// Has the engine process its inputs in a cluster of this level. Returns the time of this run.
-    pub(super) fn advance(&self, engine: &mut Engine, level: u32) -> Time {
+    pub(crate) fn advance(&self, engine: &mut Engine, level: u32) -> Time {
         let now = self.now();
         // Unlike `now`, this clock continues across restarts and while the machine is suspended.
         let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default();
@@ -155,14 +155,14 @@ impl Driver {
     }
 
     /// Waits until a connection has no more than its share of the appends that wait for the stores.
-    pub(super) async fn wait_for_stores(&self, conn: ConnId) {
+    pub(crate) async fn wait_for_stores(&self, conn: ConnId) {
         while self.engine().has_backlog(conn) {
             self.released.notified().await;
         }
     }
 
     /// Starts the engine's reads of SSD files and its stores' background work.
-    pub(super) fn spawn_work(self: &Rc<Self>, engine: &mut Engine) {
+    pub(crate) fn spawn_work(self: &Rc<Self>, engine: &mut Engine) {
         for read in engine.take_reads() {
             spawn_local(Rc::clone(self).run_slow_read(read));
         }
@@ -172,7 +172,7 @@ impl Driver {
     }
 
     /// Wakes the timer if the engine's deadline has become earlier.
-    pub(super) fn rearm(&self, engine: &Engine) {
+    pub(crate) fn rearm(&self, engine: &Engine) {
         if engine.next_deadline().is_some_and(|deadline| self.armed.get().is_none_or(|armed| deadline < armed)) {
             self.rearm.notify_one();
         }
@@ -218,7 +218,7 @@ impl Driver {
     }
 
     /// Waits for the pages of tags that lookups have missed. Returns false if that takes too long.
-    pub(super) async fn wait_for_pages(&self, misses: &[Miss]) -> bool {
+    pub(crate) async fn wait_for_pages(&self, misses: &[Miss]) -> bool {
         self.run_again();
         let all = async {
             for miss in misses {
@@ -289,7 +289,7 @@ fn clock_id(server: &str) -> u64 {
 }
 
 /// Takes the engine's events, and calls `change_view` for each requested change from one view to another.
-pub(super) fn take_events(
+pub(crate) fn take_events(
     engine: &mut Engine,
     change_view: impl Fn(Incarnation, ShardId, View, View),
 ) -> PositionEvents {
@@ -307,7 +307,7 @@ pub(super) fn take_events(
 }
 
 /// An interval that does not catch up on missed ticks.
-pub(super) fn ticks(every: Duration) -> Interval {
+pub(crate) fn ticks(every: Duration) -> Interval {
     let mut ticks = tokio::time::interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks

@@ -15,7 +15,7 @@ use flexlog_tree_config::operations::OperationError;
 use flexlog_tree_config::{CommitError, Key, Kind, Metadata, Page, ReadError, Revision, Transaction, Versioned, Watch};
 use parking_lot::Mutex;
 
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
 use super::mode::Mode;
 
 /// The most written records, and unconfirmed requests, that a connection remembers. Forgetting one costs a round trip.
@@ -24,7 +24,7 @@ const MAX_UNCONFIRMED: usize = 256;
 const CHANGED: &str = "another request has changed the same metadata meanwhile: try again";
 
 /// A revision that the metadata has reached. It needs no other process.
-pub(super) async fn known_revision(catalog: &Catalog, mode: &Mode) -> Revision {
+pub(crate) async fn known_revision(catalog: &Catalog, mode: &Mode) -> Revision {
     if mode.is_single_process() {
         return super::revision(catalog.metadata()).await.unwrap_or_default();
     }
@@ -41,7 +41,7 @@ struct Preceding {
 
 /// The metadata as one request may change it: a transaction that depends on a newer record is refused.
 #[derive(Clone)]
-pub(super) struct Fence {
+pub(crate) struct Fence {
     store: Arc<dyn Metadata>,
     state: Arc<Mutex<State>>,
 }
@@ -58,26 +58,26 @@ impl Fence {
     }
 
     /// One that admits all versions up to `revision`.
-    pub(super) fn at(catalog: &Catalog, revision: Revision) -> Self {
+    pub(crate) fn at(catalog: &Catalog, revision: Revision) -> Self {
         Self::new(catalog.shared_metadata(), Preceding { all_upto: revision, ..Preceding::default() })
     }
 
     /// The latest version of a record that the request may overwrite.
-    pub(super) fn limit(&self, key: &Key) -> Revision {
+    pub(crate) fn limit(&self, key: &Key) -> Revision {
         let preceding = &self.state.lock().preceding;
         preceding.written.get(key).copied().unwrap_or_default().max(preceding.all_upto)
     }
 
-    pub(super) fn set_limit(&self, key: Key, version: Revision) {
+    pub(crate) fn set_limit(&self, key: Key, version: Revision) {
         self.state.lock().preceding.written.insert(key, version);
     }
 
-    pub(super) fn has_refused(&self) -> bool {
+    pub(crate) fn has_refused(&self) -> bool {
         self.state.lock().refused.is_some()
     }
 
     /// Fails if a record in this copy is newer than the request.
-    pub(super) async fn check(&self, copy: &dyn Metadata, key: &Key) -> Result<(), OperationError> {
+    pub(crate) async fn check(&self, copy: &dyn Metadata, key: &Key) -> Result<(), OperationError> {
         let Some(found) = copy.get(key).await? else { return Ok(()) };
         Ok(self.check_version(key, found.version)?)
     }
@@ -127,7 +127,7 @@ impl Metadata for Fence {
 }
 
 /// Gives each request of one connection its [`Fence`].
-pub(super) struct ConnectionFences {
+pub(crate) struct ConnectionFences {
     /// Such a connection delivers each request at once.
     is_in_process: bool,
     preceding: RefCell<Preceding>,
@@ -137,13 +137,13 @@ pub(super) struct ConnectionFences {
 
 impl ConnectionFences {
     /// `opened_at` is a revision from before the handshake; `None` for a client in this process.
-    pub(super) fn new(opened_at: Option<Revision>) -> Self {
+    pub(crate) fn new(opened_at: Option<Revision>) -> Self {
         let preceding = Preceding { all_upto: opened_at.unwrap_or_default(), ..Preceding::default() };
         Self { is_in_process: opened_at.is_none(), preceding: preceding.into(), unconfirmed: RefCell::default() }
     }
 
     /// Executes a request that has just arrived, and returns its answer.
-    pub(super) async fn answer(
+    pub(crate) async fn answer(
         &self,
         catalog: &Catalog,
         mode: &Mode,

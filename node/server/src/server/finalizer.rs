@@ -11,16 +11,16 @@ use flexlog_tree_config::topology::Topology;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
+use super::colors::operations::failure;
 use super::mode::Mode;
-use super::operations::failure;
 use crate::logging;
 
 /// Timeout for asking a process about its program. It must fit a client's request timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Finalizes the cluster, unless a process runs an older program. Returns the processes that did not answer.
-pub(super) async fn finalize(catalog: &Catalog, mode: &Mode) -> Result<Vec<String>, Failure> {
+pub(crate) async fn finalize(catalog: &Catalog, mode: &Mode) -> Result<Vec<String>, Failure> {
     let tree = operations::tree(catalog.metadata()).await.map_err(failure)?;
     let processes = processes(&tree, if let Mode::Topology { standbys, .. } = mode { Some(standbys) } else { None });
     let answers = join_all(processes.keys().map(|address| program_level(mode, address))).await;

@@ -16,14 +16,14 @@ use flexlog_tree_config::record::{PositionRecord, ShardRecord};
 use flexlog_tree_config::{Event, Key, Kind, Metadata, ReadError, Revision, Value};
 use tokio::time::sleep;
 
-use super::catalog::Catalog;
-use super::deletion::Deleter;
+use super::colors::catalog::Catalog;
+use super::colors::deletion::Deleter;
+use super::colors::settings::{SettingsKeeper, settings_of};
 use super::driver::Driver;
 use super::jobs::rebalancer::Rebalancer;
 use super::mode::Mode;
 use super::peers::Peers;
 use super::position::PositionHolder;
-use super::settings::{SettingsKeeper, settings_of};
 use super::throttle::Throttle;
 use crate::links::{Links, Peer};
 use crate::logging;
@@ -77,7 +77,7 @@ async fn check_metadata(catalog: &Catalog, mode: &Mode, driver: &Driver) {
 }
 
 /// The task that applies changes of the metadata to the parts that depend on them.
-pub(super) struct Follower {
+pub(crate) struct Follower {
     /// All changes up to this revision are applied.
     after: Revision,
     driver: Rc<Driver>,
@@ -90,7 +90,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(
+    pub(crate) fn new(
         driver: &Rc<Driver>,
         catalog: &Rc<Catalog>,
         mode: &Rc<Mode>,
@@ -112,7 +112,7 @@ impl Follower {
     }
 
     /// Watches the metadata for the lifetime of the server, unless that is the cluster's only one.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mode = Rc::clone(&self.mode);
         let Some(links) = mode.links() else { return };
         let own = self.mode.shard().and_then(|shard| self.catalog.tree().shard(shard).cloned());

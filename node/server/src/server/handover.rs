@@ -22,7 +22,7 @@ use crate::links::LinkConnection;
 const BACKLOG: usize = 64;
 
 /// An item that one thread hands to another.
-pub(super) enum Handoff {
+pub(crate) enum Handoff {
     /// A socket whose peer is authenticated.
     Socket(Box<Accepted>, Origin, Ticket),
     /// An in-process client or a relay, with the requests already received from it.
@@ -46,11 +46,11 @@ impl Default for Directory {
 
 impl Directory {
     /// For a single-process cluster, whose clients have no other server to try.
-    pub(super) fn without_timeout() -> Self {
+    pub(crate) fn without_timeout() -> Self {
         Self { timeout: None, ..Self::default() }
     }
 
-    pub(super) fn register(&self, name: &str) -> mpsc::Receiver<Handoff> {
+    pub(crate) fn register(&self, name: &str) -> mpsc::Receiver<Handoff> {
         let (queue, handoffs) = mpsc::channel(BACKLOG);
         let mut entries = self.queues.lock();
         entries.retain(|_, queue| !queue.is_closed());
@@ -67,13 +67,13 @@ impl Directory {
         self.queues.lock().iter().filter(|(_, queue)| !queue.is_closed()).map(|(name, _)| name.clone()).collect()
     }
 
-    pub(super) fn is_running(&self, name: &str) -> bool {
+    pub(crate) fn is_running(&self, name: &str) -> bool {
         self.queue(name).is_some()
     }
 
     /// Returns `false` if the server is not running, or its thread is stuck. The connection then closes, and its peer
     /// dials again.
-    pub(super) async fn send(&self, name: &str, handoff: Handoff) -> bool {
+    pub(crate) async fn send(&self, name: &str, handoff: Handoff) -> bool {
         let Some(queue) = self.queue(name) else { return false };
         match self.timeout {
             Some(timeout) => queue.send_timeout(handoff, timeout).await.is_ok(),
@@ -88,7 +88,7 @@ impl Directory {
     }
 
     /// Opens an in-process client connection that begins with `requests`; `None` if the server is not running.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         &self,
         name: &str,
         requests: Vec<Request>,

@@ -5,8 +5,8 @@
 mod compaction;
 mod forgetting;
 pub(crate) mod holds;
-pub(super) mod orphans;
-pub(super) mod rebalancer;
+pub(crate) mod orphans;
+pub(crate) mod rebalancer;
 pub(crate) mod retention_file;
 
 use std::cell::RefMut;
@@ -28,16 +28,16 @@ use flexlog_tree_config::operations;
 use uuid::Uuid;
 
 use self::compaction::Compactor;
-pub(super) use self::compaction::ProgressFile;
+pub(crate) use self::compaction::ProgressFile;
 use self::forgetting::{CatalogEviction, Forgetter};
 use self::holds::HoldScan;
 use self::orphans::{OrphanFinder, OrphanSearch};
 use self::rebalancer::{Rebalance, Rebalancer};
 use self::retention_file::{RetentionFile, SaveAges};
 use super::NodeConnector;
-use super::catalog::{Catalog, metadata_failure};
+use super::colors::catalog::{Catalog, metadata_failure};
+use super::colors::deletion::Deleter;
 use super::decisions::Decisions;
-use super::deletion::Deleter;
 use super::driver::Driver;
 use super::lifecycle::Lifecycle;
 use super::mode::Mode;
@@ -47,25 +47,25 @@ use crate::engine::Engine;
 use crate::metrics::Report;
 
 /// The parts of a server that its jobs may touch.
-pub(super) struct JobHost {
-    pub(super) connect: NodeConnector,
-    pub(super) decisions: Decisions,
-    pub(super) progress: ProgressFile,
-    pub(super) retention_file: RetentionFile,
-    pub(super) driver: Rc<Driver>,
-    pub(super) catalog: Rc<Catalog>,
-    pub(super) mode: Rc<Mode>,
-    pub(super) holder: Option<Rc<PositionHolder>>,
-    pub(super) deleter: Rc<Deleter>,
-    pub(super) orphans: Rc<OrphanFinder>,
-    pub(super) rebalancer: Rc<Rebalancer>,
-    pub(super) access: Arc<Access>,
-    pub(super) report: Arc<Report>,
+pub(crate) struct JobHost {
+    pub(crate) connect: NodeConnector,
+    pub(crate) decisions: Decisions,
+    pub(crate) progress: ProgressFile,
+    pub(crate) retention_file: RetentionFile,
+    pub(crate) driver: Rc<Driver>,
+    pub(crate) catalog: Rc<Catalog>,
+    pub(crate) mode: Rc<Mode>,
+    pub(crate) holder: Option<Rc<PositionHolder>>,
+    pub(crate) deleter: Rc<Deleter>,
+    pub(crate) orphans: Rc<OrphanFinder>,
+    pub(crate) rebalancer: Rc<Rebalancer>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) report: Arc<Report>,
 }
 
 impl JobHost {
     /// Runs all jobs from the server's start to its stop, and then saves their files.
-    pub(super) async fn run(self, lifecycle: Rc<Lifecycle>) {
+    pub(crate) async fn run(self, lifecycle: Rc<Lifecycle>) {
         let Some(Ok(())) = lifecycle.until_stopped(lifecycle.started()).await else { return };
         self.progress.load().await;
         let host = SharedHost(Rc::new(self));
@@ -93,7 +93,7 @@ impl JobHost {
 
 /// A job's handle of its server. Work that outlasts a turn keeps a clone.
 #[derive(Clone)]
-pub(super) struct SharedHost(Rc<JobHost>);
+pub(crate) struct SharedHost(Rc<JobHost>);
 
 impl std::ops::Deref for SharedHost {
     type Target = JobHost;

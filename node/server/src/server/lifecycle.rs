@@ -6,7 +6,7 @@ use crate::metrics::Phase;
 
 /// The progress of a server's start.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum State {
+pub(crate) enum State {
     Starting,
     /// Serving, or standing by for another process.
     Ready,
@@ -15,26 +15,26 @@ pub(super) enum State {
 }
 
 /// Whether a server has started, and whether it must stop.
-pub(super) struct Lifecycle {
+pub(crate) struct Lifecycle {
     state: watch::Sender<State>,
     stopping: watch::Sender<bool>,
 }
 
 impl Lifecycle {
-    pub(super) fn new(state: State) -> Self {
+    pub(crate) fn new(state: State) -> Self {
         Self { state: watch::Sender::new(state), stopping: watch::Sender::new(false) }
     }
 
-    pub(super) fn set(&self, state: State) {
+    pub(crate) fn set(&self, state: State) {
         self.state.send_replace(state);
     }
 
-    pub(super) fn is_starting(&self) -> bool {
+    pub(crate) fn is_starting(&self) -> bool {
         *self.state.borrow() == State::Starting
     }
 
     /// Waits until the start has ended. The error says why it failed.
-    pub(super) async fn started(&self) -> Result<(), String> {
+    pub(crate) async fn started(&self) -> Result<(), String> {
         let mut state = self.state.subscribe();
         // The sender lives in `self`, so this ends only with a new state.
         match state.wait_for(|state| *state != State::Starting).await.as_deref() {
@@ -43,29 +43,29 @@ impl Lifecycle {
         }
     }
 
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stopping.send_replace(true);
     }
 
-    pub(super) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         *self.stopping.borrow()
     }
 
     /// Completes when the server is told to stop.
-    pub(super) async fn stopping(&self) {
+    pub(crate) async fn stopping(&self) {
         // The sender lives in `self`.
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
     }
 
     /// Runs `work`; returns `None` if the server is told to stop first.
-    pub(super) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             done = work => Some(done),
             () = self.stopping() => None,
         }
     }
 
-    pub(super) fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         match *self.state.borrow() {
             _ if self.is_stopping() => Phase::Stopping,
             State::Ready => Phase::Running,

@@ -13,12 +13,12 @@ use futures::future::join_all;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
+use super::colors::operations::failure;
 use super::dialer::Dialer;
 use super::driver::Driver;
 use super::fence::Fence;
 use super::mode::Mode;
-use super::operations::failure;
 use crate::logging;
 
 /// Delay before a metadata read is retried.
@@ -28,11 +28,11 @@ const MAX_LOOKUPS: usize = 32;
 
 /// The shards without which the position served after the last run of the engine.
 #[derive(Default)]
-pub(super) struct MissingShards(RefCell<Option<Vec<ShardId>>>);
+pub(crate) struct MissingShards(RefCell<Option<Vec<ShardId>>>);
 
 impl MissingShards {
     /// Starts the sequencer's lookups. Returns whether it now serves without a different set of shards.
-    pub(super) fn check(&self, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Mode) -> bool {
+    pub(crate) fn check(&self, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Mode) -> bool {
         let lookups = driver.engine_mut().take_lookups();
         if !lookups.is_empty() {
             spawn_local(look_up_shards(Rc::clone(driver), Rc::clone(catalog), lookups));
@@ -69,7 +69,7 @@ async fn look_up_shards(driver: Rc<Driver>, catalog: Rc<Catalog>, colors: Vec<Co
 
 /// Deletes a shard's colors, and removes it or gives it empty replicas on nodes, unless this process can reach one of
 /// its replicas.
-pub(super) async fn give_up(fence: &Fence, mode: &Mode, shard: ShardId) -> Result<(), Failure> {
+pub(crate) async fn give_up(fence: &Fence, mode: &Mode, shard: ShardId) -> Result<(), Failure> {
     let tree = operations::tree(fence).await.map_err(failure)?;
     let reaches = async |record| match mode.dialer() {
         Some(dialer) => dialer.reaches(record).await,

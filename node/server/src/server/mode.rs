@@ -51,35 +51,35 @@ pub(crate) enum Mode {
 
 impl Mode {
     /// Whether this server makes all changes of the metadata itself, and therefore does not watch it.
-    pub(super) fn is_only_server(&self) -> bool {
+    pub(crate) fn is_only_server(&self) -> bool {
         matches!(self, Self::Up { .. })
     }
 
     /// Whether this process is the whole cluster.
-    pub(super) fn is_single_process(&self) -> bool {
+    pub(crate) fn is_single_process(&self) -> bool {
         matches!(self, Self::Up { .. } | Self::UpShard { .. })
     }
 
     /// Whether this server is part of a node of `flexlog serve`.
-    pub(super) fn is_node(&self) -> bool {
+    pub(crate) fn is_node(&self) -> bool {
         self.is_gateway() || self.is_hosted()
     }
 
-    pub(super) fn is_gateway(&self) -> bool {
+    pub(crate) fn is_gateway(&self) -> bool {
         matches!(self, Self::Gateway { .. })
     }
 
-    pub(super) fn is_hosted(&self) -> bool {
+    pub(crate) fn is_hosted(&self) -> bool {
         matches!(self, Self::Hosted { .. })
     }
 
     /// Whether the processes authenticate each other with the node key rather than with certificates.
-    pub(super) fn is_keyed(&self) -> bool {
+    pub(crate) fn is_keyed(&self) -> bool {
         self.dialer().is_some_and(|dialer| !dialer.transport().has_certificates())
     }
 
     /// Whether this server maintains the access state that all servers of its process share.
-    pub(super) fn maintains_access(&self) -> bool {
+    pub(crate) fn maintains_access(&self) -> bool {
         match self {
             Self::Up { .. } | Self::Topology { .. } | Self::Gateway { .. } => true,
             Self::UpShard { siblings, .. } => siblings.own() == FIRST_SHARD,
@@ -88,7 +88,7 @@ impl Mode {
     }
 
     /// `None` for a cluster's only server.
-    pub(super) fn peers(&self) -> Option<&Peers> {
+    pub(crate) fn peers(&self) -> Option<&Peers> {
         match self {
             Self::Up { .. } => None,
             Self::UpShard { peers, .. }
@@ -98,16 +98,16 @@ impl Mode {
         }
     }
 
-    pub(super) fn links(&self) -> Option<&Links> {
+    pub(crate) fn links(&self) -> Option<&Links> {
         self.peers().map(Peers::links)
     }
 
-    pub(super) fn link_statuses(&self) -> Vec<LinkStatus> {
+    pub(crate) fn link_statuses(&self) -> Vec<LinkStatus> {
         self.links().map(Links::status).unwrap_or_default()
     }
 
     /// `None` in a single-process cluster.
-    pub(super) fn dialer(&self) -> Option<&Dialer> {
+    pub(crate) fn dialer(&self) -> Option<&Dialer> {
         match self {
             Self::Up { .. } | Self::UpShard { .. } => None,
             Self::Topology { dialer, .. } | Self::Gateway { dialer, .. } | Self::Hosted { dialer, .. } => Some(dialer),
@@ -123,7 +123,7 @@ impl Mode {
         }
     }
 
-    pub(super) fn certificate_warnings(&self) -> Vec<String> {
+    pub(crate) fn certificate_warnings(&self) -> Vec<String> {
         let mut warnings = self.transport().warnings();
         if self.maintains_access() {
             warnings.extend(crate::port_certificates::warnings());
@@ -131,12 +131,12 @@ impl Mode {
         warnings
     }
 
-    pub(super) fn is_certificate_expiring(&self) -> bool {
+    pub(crate) fn is_certificate_expiring(&self) -> bool {
         self.transport().is_expiring() || self.maintains_access() && crate::port_certificates::is_expiring()
     }
 
     /// This process's part of the embedded metadata store, in a multi-process cluster.
-    pub(super) fn host(&self) -> Option<&dyn MetadataHost> {
+    pub(crate) fn host(&self) -> Option<&dyn MetadataHost> {
         match self {
             Self::Topology { host, .. } => host.as_deref(),
             Self::Gateway { host, .. } => Some(&**host),
@@ -145,7 +145,7 @@ impl Mode {
     }
 
     /// This server's replica and its shard, in a multi-process cluster.
-    pub(super) fn replica(&self) -> Option<(ReplicaId, ShardId)> {
+    pub(crate) fn replica(&self) -> Option<(ReplicaId, ShardId)> {
         match self {
             Self::Topology { replica, .. } | Self::Hosted { replica, .. } => *replica,
             Self::Up { .. } | Self::UpShard { .. } | Self::Gateway { .. } => None,
@@ -153,7 +153,7 @@ impl Mode {
     }
 
     /// The shard whose records this server has; `None` if it has no records, or those of all colors.
-    pub(super) fn shard(&self) -> Option<ShardId> {
+    pub(crate) fn shard(&self) -> Option<ShardId> {
         match self {
             Self::UpShard { siblings, .. } => Some(siblings.own()),
             _ => self.replica().map(|(_, shard)| shard),
@@ -161,7 +161,7 @@ impl Mode {
     }
 
     /// The shard that this server acts for, as in enforcing retention, because it has the first member of the view.
-    pub(super) fn trimmed_shard(&self, tree: &Tree) -> Option<ShardId> {
+    pub(crate) fn trimmed_shard(&self, tree: &Tree) -> Option<ShardId> {
         match self {
             Self::Up { .. } => Some(FIRST_SHARD),
             Self::UpShard { siblings, .. } => Some(siblings.own()),
@@ -173,7 +173,7 @@ impl Mode {
     }
 
     /// Whether this is a gateway whose node runs the server `name`.
-    pub(super) fn hosts(&self, name: &str) -> bool {
+    pub(crate) fn hosts(&self, name: &str) -> bool {
         matches!(self, Self::Gateway { directory, .. } if directory.is_running(name))
     }
 }

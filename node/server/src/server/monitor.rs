@@ -16,7 +16,7 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::Identity;
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
 use super::connections::Connections;
 use super::driver::{Driver, ticks};
 use super::lifecycle::Lifecycle;
@@ -40,7 +40,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(5);
 const READY_AFTER_DROP: Duration = Duration::from_secs(15);
 
 /// The server's report, and the state that exists only to compute it. It changes no other part.
-pub(super) struct Monitor {
+pub(crate) struct Monitor {
     report: Arc<Report>,
     monitoring: Monitoring,
     is_metadata_unreachable: Cell<bool>,
@@ -65,7 +65,7 @@ pub(super) struct Monitor {
 
 impl Monitor {
     #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
-    pub(super) fn new(
+    pub(crate) fn new(
         report: Report,
         monitoring: &Monitoring,
         identity: &Rc<Identity>,
@@ -99,7 +99,7 @@ impl Monitor {
         }
     }
 
-    pub(super) fn report(&self) -> &Arc<Report> {
+    pub(crate) fn report(&self) -> &Arc<Report> {
         &self.report
     }
 
@@ -147,7 +147,7 @@ impl Monitor {
         })
     }
 
-    pub(super) fn start(self: &Rc<Self>) {
+    pub(crate) fn start(self: &Rc<Self>) {
         let process = &self.identity.name;
         let directory = &self.identity.directory;
         let cluster = self.identity.cluster;
@@ -188,7 +188,7 @@ impl Monitor {
     }
 
     /// Publishes a fresh snapshot. Must not be called while the engine runs.
-    pub(super) fn publish(&self) {
+    pub(crate) fn publish(&self) {
         if self.mode.is_hosted() {
             self.is_metadata_unreachable.set(self.monitoring.node().lacks_metadata.load(Ordering::Relaxed));
             self.vitals.borrow_mut().update(&self.report, &mut self.driver.engine_mut());
@@ -228,7 +228,7 @@ impl Monitor {
     }
 
     /// The problems that fail `flexlog status --check` by themselves.
-    pub(super) fn alarms(&self) -> Vec<String> {
+    pub(crate) fn alarms(&self) -> Vec<String> {
         let snapshot = self.report.snapshot();
         let mut found = findings(&snapshot, snapshot.taken);
         // The other shards of a single process have no address at which the command could ask them.
@@ -246,13 +246,13 @@ impl Monitor {
     }
 
     /// Warnings for `flexlog status` that no replica's state already shows.
-    pub(super) fn advisories(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn advisories(&self) -> impl Iterator<Item = String> {
         let snapshot = self.report.snapshot();
         findings(&snapshot, snapshot.taken).into_iter().filter(Finding::is_advisory).map(|finding| finding.detail)
     }
 
     /// The status of each shard, whose state says so if it is stalled.
-    pub(super) fn shard_statuses(&self, engine: &Engine) -> Vec<ShardStatus> {
+    pub(crate) fn shard_statuses(&self, engine: &Engine) -> Vec<ShardStatus> {
         let mut shards = engine.shards();
         for status in &mut shards {
             if let Some(wait) = self.stall(engine, status) {

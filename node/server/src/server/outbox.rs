@@ -19,7 +19,7 @@ use crate::writer::Writer;
 /// Interval between keep-alives while the server is not reading from a client.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 /// The capacity for requests, and for answers, that a connection keeps after a burst.
-pub(super) const KEPT_MESSAGES: usize = 8;
+pub(crate) const KEPT_MESSAGES: usize = 8;
 
 thread_local! {
     /// An empty vector that has outgrown [`KEPT_MESSAGES`], for the next batch of any connection.
@@ -28,36 +28,36 @@ thread_local! {
 
 /// The answers queued for one client.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(crate) struct Outbox {
     answers: RefCell<Vec<Answer>>,
     /// Bytes of the queued answers and of those being written.
     bytes: Cell<usize>,
     writing: Cell<usize>,
-    pub(super) writer: Writer<Answer>,
+    pub(crate) writer: Writer<Answer>,
     /// Notified when the outbox stops being full.
-    pub(super) emptied: Notify,
+    pub(crate) emptied: Notify,
     meter: RefCell<Option<Meter>>,
 }
 
 impl Outbox {
     /// Counts the client's requests and answers in `report` from now on.
-    pub(super) fn report_to(&self, report: &Arc<Report>) {
+    pub(crate) fn report_to(&self, report: &Arc<Report>) {
         self.meter.replace(Some(Meter::new(report)));
     }
 
     /// Counts a request, and possibly starts timing it.
-    pub(super) fn on_request(&self, request: &Request) {
+    pub(crate) fn on_request(&self, request: &Request) {
         self.meter.borrow_mut().iter_mut().for_each(|meter| meter.on_request(request));
     }
 
     /// Writes as many answers as the connection accepts, and leaves the rest to [`Outbox::write_backlog`].
-    pub(super) fn send(&self, answers: impl IntoIterator<Item = Answer>) {
+    pub(crate) fn send(&self, answers: impl IntoIterator<Item = Answer>) {
         let count = |answer: &Answer| self.meter.borrow_mut().iter_mut().for_each(|meter| meter.on_answer(answer));
         self.forward(answers.into_iter().inspect(count));
     }
 
     /// Like [`Outbox::send`], for answers that another thread has already counted.
-    pub(super) fn forward(&self, answers: impl IntoIterator<Item = Answer>) {
+    pub(crate) fn forward(&self, answers: impl IntoIterator<Item = Answer>) {
         for answer in answers {
             self.bytes.set(self.bytes.get() + cost(&answer));
             let mut queued = self.answers.borrow_mut();
@@ -70,24 +70,24 @@ impl Outbox {
     }
 
     /// Writes the answers that could not be written at once, until the connection fails.
-    pub(super) async fn write_backlog(&self) -> NetError {
+    pub(crate) async fn write_backlog(&self) -> NetError {
         self.writer.write(|batch| self.next(batch)).await
     }
 
     /// Whether the client must read some answers before more requests are handled.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes.get() > FULL_BYTES
     }
 
     /// Waits until the outbox is not full.
-    pub(super) async fn wait_for_space(&self) {
+    pub(crate) async fn wait_for_space(&self) {
         while self.is_full() {
             self.emptied.notified().await;
         }
     }
 
     /// Sends keep-alives to the client. Run it while one request delays later ones, such as the client's ping.
-    pub(super) async fn keep_alive(&self) -> ! {
+    pub(crate) async fn keep_alive(&self) -> ! {
         loop {
             tokio::time::sleep(KEEP_ALIVE_EVERY).await;
             // Queued answers already serve as a keep-alive.

@@ -12,7 +12,7 @@ use flexlog_tree_config::Revision;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
 use super::driver::Driver;
 use super::mode::Mode;
 use super::piggyback::{MAX_DELAY_MICROS, Piggyback, precedes_commit};
@@ -38,23 +38,23 @@ impl Peers {
         Self { links, revision, piggyback: RefCell::default(), has_pending: Notify::new() }
     }
 
-    pub(super) fn links(&self) -> &Links {
+    pub(crate) fn links(&self) -> &Links {
         &self.links
     }
 
     /// The revision from which the metadata is watched. The initial tree is at least as new.
-    pub(super) fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Whether readers wait for some of the engine's messages, which then go before its answers to clients.
-    pub(super) fn are_awaited(&self, now: Time, engine: &mut Engine) -> bool {
+    pub(crate) fn are_awaited(&self, now: Time, engine: &mut Engine) -> bool {
         self.piggyback.borrow().has_readers(now)
             && engine.remote_messages().any(|(_, messages)| messages.iter().any(precedes_commit))
     }
 
     /// Sends the engine's messages.
-    pub(super) fn send(&self, now: Time, engine: &mut Engine, catalog: &Catalog, driver: &Driver) {
+    pub(crate) fn send(&self, now: Time, engine: &mut Engine, catalog: &Catalog, driver: &Driver) {
         let mut readers_must_ask = false;
         let links = &self.links;
         let mut piggyback = self.piggyback.borrow_mut();
@@ -91,14 +91,14 @@ impl Peers {
 }
 
 /// Passes the links' messages and state changes to the engine and the position.
-pub(super) struct LinkEvents {
+pub(crate) struct LinkEvents {
     driver: Rc<Driver>,
     mode: Rc<Mode>,
     holder: Option<Rc<PositionHolder>>,
 }
 
 impl LinkEvents {
-    pub(super) fn new(driver: &Rc<Driver>, mode: &Rc<Mode>, holder: Option<&Rc<PositionHolder>>) -> Self {
+    pub(crate) fn new(driver: &Rc<Driver>, mode: &Rc<Mode>, holder: Option<&Rc<PositionHolder>>) -> Self {
         Self { driver: Rc::clone(driver), mode: Rc::clone(mode), holder: holder.cloned() }
     }
 
@@ -112,7 +112,7 @@ impl LinkEvents {
         }
     }
 
-    pub(super) fn start(self: &Rc<Self>) {
+    pub(crate) fn start(self: &Rc<Self>) {
         let Some(peers) = self.mode.peers() else { return };
         if let Mode::Topology { dialer, .. } = &*self.mode {
             spawn_local(dialer.transport().clone().watch_certificates());

@@ -11,7 +11,7 @@ use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{Body, Entry, Time};
 
 /// The longest that a message waits for another one, in microseconds.
-pub(super) const MAX_DELAY_MICROS: u64 = 5_000;
+pub(crate) const MAX_DELAY_MICROS: u64 = 5_000;
 /// Entries further apart than this are not worth waiting for, in microseconds.
 const CLOSE_MICROS: u64 = 2_000;
 /// Readers query the tail while entries are at most this far apart, in microseconds. It exceeds [`CLOSE_MICROS`],
@@ -22,7 +22,7 @@ const PROMPT_MICROS: u64 = 100_000;
 
 /// Tracks recent traffic to decide whether a message may be delayed.
 #[derive(Default)]
-pub(super) struct Piggyback {
+pub(crate) struct Piggyback {
     last_entries: Time,
     /// The latest entries closely followed the previous ones.
     is_busy: bool,
@@ -34,7 +34,7 @@ pub(super) struct Piggyback {
 impl Piggyback {
     /// Observes a message that this process sends or receives. Returns whether readers must query the tail now to keep
     /// their commits from being delayed.
-    pub(super) fn observe(&mut self, now: Time, message: &NodeMessage) -> bool {
+    pub(crate) fn observe(&mut self, now: Time, message: &NodeMessage) -> bool {
         let is_plain = match message {
             NodeMessage::ToLeader { message, .. } => {
                 matches!(message.message, ToLeader::Persisted(_) | ToLeader::Acked(_) | ToLeader::Offer(_))
@@ -64,12 +64,12 @@ impl Piggyback {
     }
 
     /// Whether a reader at some member has recently waited for a commit.
-    pub(super) fn has_readers(&self, now: Time) -> bool {
+    pub(crate) fn has_readers(&self, now: Time) -> bool {
         now < self.queried_until
     }
 
     /// Whether these messages to one peer may wait for the next message.
-    pub(super) fn may_wait(&self, now: Time, messages: &[NodeMessage]) -> bool {
+    pub(crate) fn may_wait(&self, now: Time, messages: &[NodeMessage]) -> bool {
         self.is_busy && self.prompt_until <= now && messages.iter().all(is_acknowledgement_or_commit)
     }
 }
@@ -91,7 +91,7 @@ fn is_tail_query(message: &NodeMessage) -> bool {
 }
 
 /// Whether the leader cannot commit before this message has arrived.
-pub(super) fn precedes_commit(message: &NodeMessage) -> bool {
+pub(crate) fn precedes_commit(message: &NodeMessage) -> bool {
     match message {
         NodeMessage::ToLeader { message, .. } => matches!(message.message, ToLeader::Acked(_)),
         NodeMessage::ToMember { message, .. } => {

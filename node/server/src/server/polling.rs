@@ -13,7 +13,7 @@ use crate::logging;
 const VARIABLE: &str = "FLEXLOG_BUSY_POLL_US";
 
 /// The duration of busy polling, and the end of the current period.
-pub(super) struct BusyPoll {
+pub(crate) struct BusyPoll {
     micros: u64,
     until: Cell<Time>,
     began: Notify,
@@ -21,7 +21,7 @@ pub(super) struct BusyPoll {
 
 impl BusyPoll {
     /// Reads the setting from the environment; `None` if it is off.
-    pub(super) fn from_env() -> Option<Self> {
+    pub(crate) fn from_env() -> Option<Self> {
         let given = crate::options::variable(VARIABLE)?;
         let Some(micros) = given.to_str().and_then(|given| given.parse::<u32>().ok()) else {
             logging::warn!("{VARIABLE} is {given:?}, so busy polling is off: set it to microseconds, such as 200");
@@ -31,13 +31,13 @@ impl BusyPoll {
     }
 
     /// Extends the polling period, because the engine just had work.
-    pub(super) fn extend(&self, now: Time) {
+    pub(crate) fn extend(&self, now: Time) {
         self.until.set(now.after(self.micros));
         self.began.notify_one();
     }
 
     /// Polls during each period. `now` is the engine's clock.
-    pub(super) async fn run(&self, now: impl Fn() -> Time) {
+    pub(crate) async fn run(&self, now: impl Fn() -> Time) {
         loop {
             self.began.notified().await;
             let rings = shm::Polling::begin();

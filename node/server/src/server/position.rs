@@ -9,7 +9,7 @@
 //! shard therefore gets a leader as soon as the cause is repaired.
 
 mod parent;
-pub(super) mod witness;
+pub(crate) mod witness;
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -30,7 +30,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::address_of;
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
 use super::dialer::DIAL_TIMEOUT;
 use super::driver::{Driver, PositionEvents};
 use super::jobs::rebalancer::Rebalancer;
@@ -69,7 +69,7 @@ pub(crate) struct Candidacy {
 }
 
 impl Candidacy {
-    pub(super) fn config(&self, tree: &Tree, numbers_per_epoch: u32) -> PositionConfig {
+    pub(crate) fn config(&self, tree: &Tree, numbers_per_epoch: u32) -> PositionConfig {
         PositionConfig {
             position: self.position,
             parent: tree.position(self.position).and_then(|record| record.parent),
@@ -82,26 +82,26 @@ impl Candidacy {
 }
 
 /// Whether this process holds its position. Other modules can only read it.
-pub(super) struct Claim {
+pub(crate) struct Claim {
     position: Position,
     standby: RefCell<Standby>,
 }
 
 impl Claim {
-    pub(super) fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         self.position
     }
 
     /// Whether this process holds the position, as far as it knows.
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.standby.borrow().holds().is_some()
     }
 
-    pub(super) fn stands_by(&self) -> bool {
+    pub(crate) fn stands_by(&self) -> bool {
         self.standby.borrow().stands_by()
     }
 
-    pub(super) fn holds_root(&self) -> bool {
+    pub(crate) fn holds_root(&self) -> bool {
         self.position == Position(0) && self.is_held()
     }
 }
@@ -130,7 +130,7 @@ impl Drop for Heartbeats {
 }
 
 /// This process's state as the holder or a standby of its position.
-pub(super) struct PositionHolder {
+pub(crate) struct PositionHolder {
     candidacy: Candidacy,
     claim: Rc<Claim>,
     /// Notified when the state machine's deadline may have changed.
@@ -160,7 +160,7 @@ pub(super) struct PositionHolder {
 }
 
 impl PositionHolder {
-    pub(super) fn new(
+    pub(crate) fn new(
         candidacy: Candidacy,
         driver: &Rc<Driver>,
         catalog: &Rc<Catalog>,
@@ -197,40 +197,40 @@ impl PositionHolder {
         }
     }
 
-    pub(super) fn claim(&self) -> &Rc<Claim> {
+    pub(crate) fn claim(&self) -> &Rc<Claim> {
         &self.claim
     }
 
-    pub(super) fn roster(&self) -> &Roster {
+    pub(crate) fn roster(&self) -> &Roster {
         &self.roster
     }
 
-    pub(super) fn views(&self) -> &Rc<ViewChanges> {
+    pub(crate) fn views(&self) -> &Rc<ViewChanges> {
         &self.views
     }
 
-    pub(super) fn claims(&self) -> u64 {
+    pub(crate) fn claims(&self) -> u64 {
         self.claims.get()
     }
 
-    pub(super) fn failovers(&self) -> u64 {
+    pub(crate) fn failovers(&self) -> u64 {
         self.failovers.get()
     }
 
     /// Whether to answer heartbeats as the holder. Not while a view change is stuck, because a standby may be able to
     /// reach the metadata.
-    pub(super) fn asserts_hold(&self) -> bool {
+    pub(crate) fn asserts_hold(&self) -> bool {
         self.claim.is_held() && !self.views.is_stuck() && self.leadership.get() != Leadership::SteppedDown
     }
 
-    pub(super) fn status(&self, engine: &Engine) -> Option<PositionStatus> {
+    pub(crate) fn status(&self, engine: &Engine) -> Option<PositionStatus> {
         let status = engine.position()?;
         let name = self.catalog.tree().position(status.position).map(|record| record.name.clone()).unwrap_or_default();
         Some(PositionStatus { name, standby: self.claim.stands_by(), ..status })
     }
 
     /// Reacts to a run of the engine, and may run it again.
-    pub(super) fn after_run(self: &Rc<Self>, events: PositionEvents) {
+    pub(crate) fn after_run(self: &Rc<Self>, events: PositionEvents) {
         let stalled = self.driver.engine().stopped().filter(|_| !self.lifecycle.is_starting()).map(str::to_owned);
         self.check_stalled(stalled);
         if self.missing_shards.check(&self.driver, &self.catalog, &self.mode) {
@@ -250,7 +250,7 @@ impl PositionHolder {
 
     /// Claims the position again if a child or shard was added or removed, or a later epoch is requested. A new
     /// incarnation starts from the metadata, so the cores need no other way to reconfigure.
-    pub(super) fn check_position(self: &Rc<Self>) {
+    pub(crate) fn check_position(self: &Rc<Self>) {
         let duty = self.driver.engine().duty(&self.catalog.tree(), self.mode.is_only_server());
         match duty {
             Some(Duty::Renew(epoch)) => self.drive_standby(Input::Renew(epoch)),
@@ -263,7 +263,7 @@ impl PositionHolder {
     }
 
     /// Runs the standby state machine.
-    pub(super) async fn run_standby(self: Rc<Self>) {
+    pub(crate) async fn run_standby(self: Rc<Self>) {
         let record = self.retry(|| operations::position(self.catalog.metadata(), self.claim.position)).await;
         self.on_record(record);
         spawn_local(parent::watch_link(Rc::clone(&self)));
@@ -279,7 +279,7 @@ impl PositionHolder {
     }
 
     /// Takes the position's record from the metadata.
-    pub(super) fn on_record(self: &Rc<Self>, record: PositionRecord) {
+    pub(crate) fn on_record(self: &Rc<Self>, record: PositionRecord) {
         self.check_removed(&record);
         let is_reserve = nodes::is_reserve(&self.catalog.tree(), &record, &self.candidacy.candidate.address);
         self.claim.standby.borrow_mut().set_reserve(is_reserve);
@@ -338,7 +338,7 @@ impl PositionHolder {
     }
 
     /// Passes an input to the standby state machine, and executes its outputs.
-    pub(super) fn drive_standby(self: &Rc<Self>, input: Input) {
+    pub(crate) fn drive_standby(self: &Rc<Self>, input: Input) {
         self.step_standby(|standby| standby.handle(self.driver.now(), input));
     }
 

@@ -9,7 +9,7 @@ use flexlog_protocol::{Incarnation, ReplicaId, ShardId};
 use flexlog_sequencer::ShardLeader;
 use flexlog_tree_config::operations;
 
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
 use super::driver::Driver;
 use super::mode::Mode;
 use super::position::Claim;
@@ -20,7 +20,7 @@ use crate::logging;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The replicas that a position's shards may have in their views.
-pub(super) struct Roster {
+pub(crate) struct Roster {
     /// Replicas that are kept out of their views until they restart or are needed.
     drained: RefCell<BTreeSet<ReplicaId>>,
     claim: Rc<Claim>,
@@ -30,7 +30,7 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    pub(super) fn new(claim: &Rc<Claim>, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
+    pub(crate) fn new(claim: &Rc<Claim>, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
         Self {
             drained: RefCell::default(),
             claim: Rc::clone(claim),
@@ -41,7 +41,7 @@ impl Roster {
     }
 
     /// Tells a shard's leader, if it is in this server, which replicas it may add and must keep.
-    pub(super) fn replicas_changed(&self, shard: ShardId) {
+    pub(crate) fn replicas_changed(&self, shard: ShardId) {
         let tree = self.catalog.tree();
         let leaf = tree.shard(shard).map(|record| record.leaf);
         let replicas = tree.replicas_of(shard).map(|record| record.replica).collect();
@@ -53,7 +53,7 @@ impl Roster {
     }
 
     /// Connects to a shard's replicas, and assigns those that are not drained to its leader. Call [`Driver::run`] next.
-    pub(super) fn set_replicas(&self, shard: ShardId, mut replicas: Vec<ReplicaId>) {
+    pub(crate) fn set_replicas(&self, shard: ShardId, mut replicas: Vec<ReplicaId>) {
         if let Some(links) = self.mode.links()
             && self.claim.is_held()
         {
@@ -66,7 +66,7 @@ impl Roster {
 
     /// Keeps a replica out of its shard's view until it restarts, or lets it rejoin. Returns `false` if this server
     /// does not lead its shard.
-    pub(super) fn drain(&self, replica: ReplicaId, is_drained: bool) -> bool {
+    pub(crate) fn drain(&self, replica: ReplicaId, is_drained: bool) -> bool {
         let tree = self.catalog.tree();
         let shard = tree.replica(replica).and_then(|record| tree.shard(record.shard)).map(|it| (it.shard, it.leaf));
         drop(tree);
@@ -82,18 +82,18 @@ impl Roster {
     }
 
     /// Forgets all drains, because the position was lost.
-    pub(super) fn clear_drains(&self) {
+    pub(crate) fn clear_drains(&self) {
         self.drained.take();
     }
 
     /// The replicas that this process keeps out of their views.
-    pub(super) fn drained(&self) -> Vec<ReplicaId> {
+    pub(crate) fn drained(&self) -> Vec<ReplicaId> {
         let mut drained = self.drained.borrow_mut();
         drained.retain(|replica| self.catalog.tree().replica(*replica).is_some());
         drained.iter().copied().collect()
     }
 
-    pub(super) fn drain_warnings(&self, is_node: bool) -> impl Iterator<Item = String> {
+    pub(crate) fn drain_warnings(&self, is_node: bool) -> impl Iterator<Item = String> {
         self.drained().into_iter().map(move |replica| match is_node {
             true => format!("replica {replica} has left its view, because its node stops or placement moves it"),
             false => {
@@ -103,7 +103,7 @@ impl Roster {
     }
 
     /// Ends the drain of replicas whose shards cannot continue without them. Returns whether the engine must run again.
-    pub(super) fn recall_drained(&self) -> bool {
+    pub(crate) fn recall_drained(&self) -> bool {
         let mut needed = self.drained();
         needed.retain(|replica| {
             let shard = self.catalog.tree().replica(*replica).map(|record| record.shard);
@@ -117,7 +117,7 @@ impl Roster {
     }
 
     /// Ends the drain of a replica that is needed, or has restarted or reconnected. Call [`Driver::run`] next.
-    pub(super) fn end_drain(&self, replica: ReplicaId) {
+    pub(crate) fn end_drain(&self, replica: ReplicaId) {
         let was_drained = self.drained.borrow_mut().remove(&replica);
         let tree = self.catalog.tree();
         if let Some(shard) = tree.replica(replica).filter(|_| was_drained).map(|record| record.shard) {
@@ -126,13 +126,13 @@ impl Roster {
     }
 }
 
-pub(super) async fn note_served_without(catalog: Rc<Catalog>, me: Incarnation, missing: Vec<ShardId>) {
+pub(crate) async fn note_served_without(catalog: Rc<Catalog>, me: Incarnation, missing: Vec<ShardId>) {
     while operations::note_served_without(catalog.metadata(), me, &missing).await.is_err() {
         tokio::time::sleep(RETRY_AFTER).await;
     }
 }
 
-pub(super) async fn note_served(catalog: Rc<Catalog>, me: Incarnation) {
+pub(crate) async fn note_served(catalog: Rc<Catalog>, me: Incarnation) {
     while operations::note_served(catalog.metadata(), me).await.is_err() {
         tokio::time::sleep(RETRY_AFTER).await;
     }

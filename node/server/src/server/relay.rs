@@ -18,13 +18,13 @@ use flexlog_protocol::{Color, ShardId};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::catalog::{Catalog, NotServed};
+use super::colors::catalog::{Catalog, NotServed};
 use super::mode::Mode;
 use super::requests::Client;
 use super::siblings::{Siblings, thread_name};
 
 /// The relays of one connection. They close when this is dropped.
-pub(super) struct Relays<'a> {
+pub(crate) struct Relays<'a> {
     catalog: &'a Catalog,
     mode: &'a Rc<Mode>,
     siblings: &'a Siblings,
@@ -81,7 +81,7 @@ impl Queue {
 
 impl<'a> Relays<'a> {
     /// `None` if the server has no others to forward to.
-    pub(super) fn of(catalog: &'a Catalog, mode: &'a Rc<Mode>, client: &'a Rc<Client>) -> Option<Self> {
+    pub(crate) fn of(catalog: &'a Catalog, mode: &'a Rc<Mode>, client: &'a Rc<Client>) -> Option<Self> {
         let Mode::UpShard { siblings, .. } = &**mode else { return None };
         Some(Self { catalog, mode, siblings, client, bound: None, open: BTreeMap::new(), tasks: JoinSet::new() })
     }
@@ -91,7 +91,7 @@ impl<'a> Relays<'a> {
     ///
     /// # Errors
     /// A relay has closed. The connection must close too, so that the client retries its unanswered requests.
-    pub(super) async fn forward(&mut self, requests: &mut Vec<Request>) -> Result<(), NetError> {
+    pub(crate) async fn forward(&mut self, requests: &mut Vec<Request>) -> Result<(), NetError> {
         let own = self.siblings.own();
         if requests.iter().all(|request| matches!(request, Request::Append(append) if append.shard == own)) {
             return Ok(());

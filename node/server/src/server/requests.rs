@@ -22,17 +22,17 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
 use super::access::{ClientAuth, Origin, Rights};
-use super::catalog::{Catalog, NotServed};
+use super::colors::catalog::{Catalog, NotServed};
+use super::colors::creation::Creator;
+use super::colors::deletion::Deleter;
+use super::colors::labels::{answer_labels, check_change};
+use super::colors::settings::SettingsKeeper;
 use super::control::ControlHandler;
-use super::creation::Creator;
-use super::deletion::Deleter;
 use super::driver::Driver;
 use super::fence::{ConnectionFences, Fence};
-use super::labels::{answer_labels, check_change};
 use super::mode::Mode;
 use super::outbox::Outbox;
 use super::position::PositionHolder;
-use super::settings::SettingsKeeper;
 use super::status::StatusReporter;
 use crate::auxiliary::Auxiliary;
 
@@ -42,11 +42,11 @@ const MAX_METADATA_REQUESTS: usize = 64;
 const MAX_CREATIONS: usize = 8192;
 
 /// One connected client.
-pub(super) struct Client {
-    pub(super) conn: ConnId,
-    pub(super) outbox: Outbox,
-    pub(super) auth: ClientAuth,
-    pub(super) fences: ConnectionFences,
+pub(crate) struct Client {
+    pub(crate) conn: ConnId,
+    pub(crate) outbox: Outbox,
+    pub(crate) auth: ClientAuth,
+    pub(crate) fences: ConnectionFences,
     metadata_permits: Arc<Semaphore>,
     /// Whether all its requests were pings; `None` before the first.
     only_pings: Cell<Option<bool>>,
@@ -55,7 +55,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(conn: ConnId, origin: Origin) -> Self {
+    pub(crate) fn new(conn: ConnId, origin: Origin) -> Self {
         Self {
             conn,
             outbox: Outbox::default(),
@@ -72,13 +72,13 @@ impl Client {
     }
 
     /// A standby or a node that polls connects as a client, and sends only heartbeats.
-    pub(super) fn is_standby(&self) -> bool {
+    pub(crate) fn is_standby(&self) -> bool {
         self.only_pings.get() == Some(true)
     }
 }
 
 /// A request that is answered from the metadata.
-pub(super) enum MetadataRequest {
+pub(crate) enum MetadataRequest {
     Lookup { name: String, create: Option<Placement>, retention: RetentionChange },
     CreateColor(Box<NewColor>),
     Colors { after: Option<String> },
@@ -90,7 +90,7 @@ pub(super) enum MetadataRequest {
 }
 
 /// Routes the requests that a client is allowed to make.
-pub(super) struct Dispatcher {
+pub(crate) struct Dispatcher {
     auxiliary: RefCell<Auxiliary>,
     creation_permits: Arc<Semaphore>,
     metadata_requests: Rc<MetadataRequests>,
@@ -102,7 +102,7 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(super) fn new(
+    pub(crate) fn new(
         auxiliary: Auxiliary,
         metadata_requests: MetadataRequests,
         driver: &Rc<Driver>,
@@ -124,7 +124,7 @@ impl Dispatcher {
     }
 
     /// Handles a batch of requests in order.
-    pub(super) async fn handle(&self, client: &Rc<Client>, requests: &mut Vec<Request>) {
+    pub(crate) async fn handle(&self, client: &Rc<Client>, requests: &mut Vec<Request>) {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
             outbox.on_request(&request);
@@ -245,7 +245,7 @@ impl Dispatcher {
     }
 
     /// Executes a decoded operation, or answers why it could not be decoded.
-    pub(super) async fn handle_operation(&self, client: &Rc<Client>, id: RequestId, decoded: Result<Control, Failure>) {
+    pub(crate) async fn handle_operation(&self, client: &Rc<Client>, id: RequestId, decoded: Result<Control, Failure>) {
         client.note_request(decoded.as_ref().is_ok_and(Control::is_poll));
         match decoded {
             Ok(control) => self.spawn_metadata_request(client, id, MetadataRequest::Operation(Box::new(control))).await,
@@ -396,7 +396,7 @@ impl Dispatcher {
 }
 
 /// Routes each [`MetadataRequest`] to the part that answers it.
-pub(super) struct MetadataRequests {
+pub(crate) struct MetadataRequests {
     control: ControlHandler,
     catalog: Rc<Catalog>,
     creator: Rc<Creator>,
@@ -406,7 +406,7 @@ pub(super) struct MetadataRequests {
 }
 
 impl MetadataRequests {
-    pub(super) fn new(
+    pub(crate) fn new(
         control: ControlHandler,
         catalog: &Rc<Catalog>,
         creator: &Rc<Creator>,
@@ -425,7 +425,7 @@ impl MetadataRequests {
     }
 
     /// Answers a request from the metadata, without regard to rights.
-    pub(super) async fn ask_metadata(
+    pub(crate) async fn ask_metadata(
         &self,
         fence: &Fence,
         id: RequestId,
@@ -477,11 +477,11 @@ impl MetadataRequests {
         Ok(Answer::Created { id, info: self.catalog.info(record) })
     }
 
-    pub(super) async fn status(&self) -> Status {
+    pub(crate) async fn status(&self) -> Status {
         self.reporter.status().await
     }
 
-    pub(super) async fn answer_labels(
+    pub(crate) async fn answer_labels(
         &self,
         fence: &Fence,
         request: LabelRequest,

@@ -31,7 +31,7 @@ use crate::stores::Stores;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of a shard's server, in the directory and in messages.
-pub(super) fn thread_name(shard: ShardId) -> String {
+pub(crate) fn thread_name(shard: ShardId) -> String {
     format!("the thread of shard {shard}")
 }
 
@@ -62,7 +62,7 @@ impl Siblings {
     }
 
     /// Takes this thread's queue, when its server starts.
-    pub(super) fn take_handoffs(&self) -> Option<mpsc::Receiver<Handoff>> {
+    pub(crate) fn take_handoffs(&self) -> Option<mpsc::Receiver<Handoff>> {
         self.handoffs.take()
     }
 
@@ -72,7 +72,7 @@ impl Siblings {
     }
 
     /// Whether a shard is on another thread.
-    pub(super) fn has(&self, shard: ShardId) -> bool {
+    pub(crate) fn has(&self, shard: ShardId) -> bool {
         shard != self.own && self.shards.contains(&shard)
     }
 
@@ -106,18 +106,18 @@ impl Siblings {
     }
 
     /// Opens a client connection to another shard's server.
-    pub(super) async fn connect(&self, shard: ShardId, origin: Origin) -> Option<ClientConnection> {
+    pub(crate) async fn connect(&self, shard: ShardId, origin: Origin) -> Option<ClientConnection> {
         self.directory.connect(&thread_name(shard), vec![Request::Bind { shard }], origin, &self.hello).await
     }
 
     /// Hands an item to a shard's thread. Returns `false` if that thread has ended, which means that the process is
     /// stopping.
-    pub(super) async fn hand_over(&self, shard: ShardId, handoff: Handoff) -> bool {
+    pub(crate) async fn hand_over(&self, shard: ShardId, handoff: Handoff) -> bool {
         self.directory.send(&thread_name(shard), handoff).await
     }
 
     /// The status of the whole process, given this thread's own.
-    pub(super) async fn status(&self, own: Status) -> Status {
+    pub(crate) async fn status(&self, own: Status) -> Status {
         let deadline = Instant::now() + STATUS_TIMEOUT;
         let mut pending = Vec::new();
         for shard in self.shards.iter().copied().filter(|shard| self.has(*shard)) {

@@ -10,7 +10,7 @@ use flexlog_protocol::{Color, SeqNum};
 use super::driver::Driver;
 
 /// The number of this shard's first record whose time is in the second `unix_secs` or later, or else the color's tail.
-pub(super) async fn since(driver: &Driver, color: Color, unix_secs: u64) -> Result<SeqNum, Failure> {
+pub(crate) async fn since(driver: &Driver, color: Color, unix_secs: u64) -> Result<SeqNum, Failure> {
     let ask = async |request| {
         let (id, reply) = driver.jobs().expect_answer();
         driver.step(|engine| engine.job_request(id, request));

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::Identity;
 use super::access::Rights;
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
 use super::connections::Connections;
 use super::driver::Driver;
 use super::jobs::orphans::OrphanFinder;
@@ -49,7 +49,7 @@ fn reservation_warning(names: &Reservation) -> String {
 }
 
 /// Collects the status from the other parts.
-pub(super) struct StatusReporter {
+pub(crate) struct StatusReporter {
     identity: Rc<Identity>,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
@@ -63,7 +63,7 @@ pub(super) struct StatusReporter {
 
 impl StatusReporter {
     #[expect(clippy::too_many_arguments, reason = "they list what this part may touch")]
-    pub(super) fn new(
+    pub(crate) fn new(
         identity: &Rc<Identity>,
         driver: &Rc<Driver>,
         catalog: &Rc<Catalog>,
@@ -88,7 +88,7 @@ impl StatusReporter {
     }
 
     /// The status of the whole process.
-    pub(super) async fn status(&self) -> Status {
+    pub(crate) async fn status(&self) -> Status {
         let own = self.own_status().await;
         let mut status = match &*self.mode {
             Mode::UpShard { siblings, .. } => siblings.status(own).await,
@@ -117,7 +117,7 @@ impl StatusReporter {
         Ok((cluster?, tree?))
     }
 
-    pub(super) async fn own_status(&self) -> Status {
+    pub(crate) async fn own_status(&self) -> Status {
         // The rest of the status is useful even if the metadata does not answer.
         let (cluster, tree) = match self.read_metadata().await {
             Ok((cluster, tree)) => (cluster, self.tree_info(&tree, None)),

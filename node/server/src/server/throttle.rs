@@ -14,7 +14,7 @@ pub(crate) struct Throttle(RefCell<BTreeMap<String, Instant>>);
 
 impl Throttle {
     /// Whether `text` should be logged now. Digits are ignored, because a peer's port differs each time.
-    pub(super) fn admits(&self, text: &str) -> bool {
+    pub(crate) fn admits(&self, text: &str) -> bool {
         let key: String = text.chars().filter(|char| !char.is_ascii_digit()).collect();
         let mut logged = self.0.borrow_mut();
         logged.retain(|_, since| since.elapsed() < REPEAT_AFTER);

@@ -13,7 +13,7 @@ use flexlog_tree_config::record::ShardRecord;
 use flexlog_tree_config::{CommitError, Value};
 use tokio::time::{Instant, timeout};
 
-use super::catalog::Catalog;
+use super::colors::catalog::Catalog;
 use super::driver::Driver;
 use super::mode::Mode;
 use super::revision;
@@ -28,7 +28,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The view changes of a position's shards.
-pub(super) struct ViewChanges {
+pub(crate) struct ViewChanges {
     /// How long a member may delay its shard before it is dropped from the view.
     replica_timeout: Duration,
     /// The number of changes that block a shard and could not be written to the metadata.
@@ -44,7 +44,7 @@ pub(super) struct ViewChanges {
 }
 
 impl ViewChanges {
-    pub(super) fn new(replica_timeout: Duration, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
+    pub(crate) fn new(replica_timeout: Duration, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
         Self {
             replica_timeout,
             stuck: Cell::new(0),
@@ -57,12 +57,12 @@ impl ViewChanges {
         }
     }
 
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         self.stuck.get() > 0
     }
 
     /// The number of changes that this server has made to a shard's view.
-    pub(super) fn applied(&self, shard: ShardId) -> u64 {
+    pub(crate) fn applied(&self, shard: ShardId) -> u64 {
         self.applied.borrow().get(&shard).copied().unwrap_or(0)
     }
 
@@ -77,7 +77,7 @@ impl ViewChanges {
     }
 
     /// Changes a shard's view in the metadata, retrying until the outcome is known.
-    pub(super) async fn change_view(self: Rc<Self>, by: Incarnation, shard: ShardId, from: View, to: View) {
+    pub(crate) async fn change_view(self: Rc<Self>, by: Incarnation, shard: ShardId, from: View, to: View) {
         let adds_only = from.members.iter().all(|member| to.members.contains(member));
         // Probe first, because the shard is blocked from when a learner has caught up until this is decided.
         if adds_only && !self.metadata_answers(self.join_timeout.get()).await {

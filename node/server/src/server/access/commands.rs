@@ -19,8 +19,8 @@ use crate::access::caller::Action;
 use crate::access::command::{CallerInfo, Command, Prepared};
 use crate::access::{secret, unix_now};
 use crate::error::is_transient;
+use crate::server::colors::operations::reply;
 use crate::server::fence::Fence;
-use crate::server::operations::reply;
 use crate::server::requests::Client;
 
 /// How long [`Command::Await`] waits for the policy version.

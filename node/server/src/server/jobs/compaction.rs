@@ -29,7 +29,7 @@ use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use self::access::{CompactedLog, Logs};
-pub(in crate::server) use self::file::ProgressFile;
+pub(crate) use self::file::ProgressFile;
 use self::lane::Lane;
 use super::SharedHost;
 use crate::server::driver::ticks;

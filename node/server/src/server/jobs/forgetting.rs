@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::{JobHost, SharedHost};
 use crate::logging;
-use crate::server::operations::renew;
+use crate::server::colors::operations::renew;
 
 /// The default number of new tombstones that starts a batch. Each batch costs every position an epoch.
 const BATCH: u64 = 4096;

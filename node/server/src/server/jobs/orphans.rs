@@ -28,9 +28,9 @@ use tokio::time::timeout;
 use super::SharedHost;
 use crate::archive::Archives;
 use crate::options::Options;
-use crate::server::catalog::Catalog;
+use crate::server::colors::catalog::Catalog;
+use crate::server::colors::operations::failure;
 use crate::server::mode::Mode;
-use crate::server::operations::failure;
 
 /// The pause between two searches. After a change of the replicas it starts at the minimum, and doubles.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(600));
@@ -64,7 +64,7 @@ fn is_dropped(tree: &Tree, next_replica: ReplicaId, (replica, store): Store) -> 
 }
 
 /// The part that searches the archive while this server holds the root.
-pub(in crate::server) struct OrphanFinder {
+pub(crate) struct OrphanFinder {
     address: Option<String>,
     /// Opened on first use, since most servers never hold the root.
     archives: OnceCell<Result<Arc<Archives>, String>>,
@@ -75,19 +75,14 @@ pub(in crate::server) struct OrphanFinder {
 }
 
 impl OrphanFinder {
-    pub(in crate::server) fn new(
-        options: &Options,
-        cluster: ClusterId,
-        catalog: &Rc<Catalog>,
-        mode: &Rc<Mode>,
-    ) -> Self {
+    pub(crate) fn new(options: &Options, cluster: ClusterId, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
         let (catalog, mode) = (Rc::clone(catalog), Rc::clone(mode));
         let (archives, warning) = Default::default();
         Self { address: options.archive.clone(), archives, cluster, catalog, mode, warning }
     }
 
     /// The result of the last search, if it calls for the operator.
-    pub(in crate::server) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         self.warning.borrow().clone()
     }
 
@@ -99,7 +94,7 @@ impl OrphanFinder {
     }
 
     /// Lists the orphans, and updates the warning.
-    pub(in crate::server) async fn search(&self) -> Result<Orphans, Failure> {
+    pub(crate) async fn search(&self) -> Result<Orphans, Failure> {
         let cluster = self.cluster;
         let listed = self.in_archive(move |archives| archives.list_stores(cluster, None)).await?;
         let mut stores = listed.into_keys().collect();
@@ -127,7 +122,7 @@ impl OrphanFinder {
     }
 
     /// Deletes some objects of an orphan, and returns whether none are left.
-    pub(in crate::server) async fn delete(&self, store: Store) -> Result<bool, Failure> {
+    pub(crate) async fn delete(&self, store: Store) -> Result<bool, Failure> {
         let mut stores = vec![store];
         let (_, obstacle) = self.retain_orphans(&mut stores).await?;
         let in_use = || "it may be in use. `flexlog status` lists the replicas".to_owned();

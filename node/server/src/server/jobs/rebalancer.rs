@@ -21,24 +21,24 @@ const NAME: &str = "rebalancing";
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// The signals that wake the rebalancer's job and thread.
-pub(in crate::server) struct Rebalancer {
+pub(crate) struct Rebalancer {
     driver: Rc<Driver>,
     changed: Arc<Notify>,
 }
 
 impl Rebalancer {
-    pub(in crate::server) fn new(driver: &Rc<Driver>) -> Self {
+    pub(crate) fn new(driver: &Rc<Driver>) -> Self {
         Self { driver: Rc::clone(driver), changed: Arc::default() }
     }
 
     /// Reports that there may be work, or that the root may have a new holder.
-    pub(in crate::server) fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.driver.jobs().wake(NAME);
         self.changed.notify_one();
     }
 
     /// Wakes the rebalancer if the cluster's record has work for it.
-    pub(in crate::server) fn wake_if_needed(&self, cluster: &ClusterRecord) {
+    pub(crate) fn wake_if_needed(&self, cluster: &ClusterRecord) {
         if has_work(cluster) {
             self.wake();
         }

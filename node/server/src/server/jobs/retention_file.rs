@@ -145,7 +145,7 @@ fn timeline_of(content: Option<Content>, settings: &[(Color, ColorSettings)]) ->
 }
 
 /// The file of one shard.
-pub(in crate::server) struct RetentionFile {
+pub(crate) struct RetentionFile {
     path: PathBuf,
     cluster: ClusterId,
     exists: Cell<bool>,
@@ -154,7 +154,7 @@ pub(in crate::server) struct RetentionFile {
 impl RetentionFile {
     /// # Errors
     /// The file cannot be read, or is of a newer program or another cluster.
-    pub(in crate::server) fn open(
+    pub(crate) fn open(
         path: PathBuf,
         cluster: ClusterId,
         settings: &[(Color, ColorSettings)],

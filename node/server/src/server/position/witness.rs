@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
-use crate::server::catalog::Catalog;
+use crate::server::colors::catalog::Catalog;
 use crate::server::dialer::Dialer;
 use crate::server::mode::Mode;
 

@@ -35,7 +35,7 @@ struct Content<P> {
 }
 
 /// The progress of all colors.
-pub(in crate::server) struct ProgressFile {
+pub(crate) struct ProgressFile {
     path: PathBuf,
     cluster: ClusterId,
     /// Shared with the thread that writes them.
@@ -46,12 +46,12 @@ pub(in crate::server) struct ProgressFile {
 }
 
 impl ProgressFile {
-    pub(in crate::server) fn new(path: PathBuf, cluster: ClusterId) -> Self {
+    pub(crate) fn new(path: PathBuf, cluster: ClusterId) -> Self {
         let (colors, is_provisional, is_changed) = Default::default();
         Self { path, cluster, colors, is_provisional, saved_at: Cell::new(Instant::now()), is_changed }
     }
 
-    pub(in crate::server) async fn load(&self) {
+    pub(crate) async fn load(&self) {
         let (path, cluster) = (self.path.clone(), self.cluster);
         match blocking(move || read(&path, cluster)).await {
             Ok(colors) => self.colors.borrow_mut().extend(colors.into_iter().map(|(color, it)| (color, Arc::new(it)))),
@@ -101,7 +101,7 @@ impl ProgressFile {
     }
 
     /// Writes the file, if anything has changed.
-    pub(in crate::server) async fn save(&self) {
+    pub(crate) async fn save(&self) {
         if self.is_provisional.get() || !self.is_changed.replace(false) {
             return;
         }

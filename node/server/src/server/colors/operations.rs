@@ -18,10 +18,10 @@ use tokio::time::sleep;
 use super::catalog::{Catalog, NotServed, color_name, metadata_failure, place};
 use super::creation::Creator;
 use super::deletion::Deleter;
-use super::fence::Fence;
-use super::mode::Mode;
-use super::position::PositionHolder;
 use crate::error::is_transient;
+use crate::server::fence::Fence;
+use crate::server::mode::Mode;
+use crate::server::position::PositionHolder;
 
 /// How long an operation waits for the metadata to change, and the longest pause between two polls.
 const WAIT: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ async fn wait_for<T>(poll: impl AsyncFn() -> Result<Option<T>, OperationError>) 
 }
 
 /// Starts, ends and reports moves and restores.
-pub(super) struct Transfers {
+pub(crate) struct Transfers {
     name: String,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
@@ -67,7 +67,7 @@ pub(super) struct Transfers {
 }
 
 impl Transfers {
-    pub(super) fn new(
+    pub(crate) fn new(
         name: &str,
         catalog: &Rc<Catalog>,
         mode: &Rc<Mode>,
@@ -84,7 +84,7 @@ impl Transfers {
     }
 
     /// The current color that an id refers to, following moves.
-    pub(super) async fn locate(&self, color: Color) -> Result<ColorInfo, Failure> {
+    pub(crate) async fn locate(&self, color: Color) -> Result<ColorInfo, Failure> {
         match self.catalog.finder().locate(color).await.map_err(failure)? {
             Some(record) if record.is_tombstone() => Err(Failure::deleted(color)),
             Some(record) => {
@@ -98,7 +98,7 @@ impl Transfers {
         }
     }
 
-    pub(super) async fn begin_move(
+    pub(crate) async fn begin_move(
         &self,
         fence: &Fence,
         name: &str,
@@ -120,7 +120,7 @@ impl Transfers {
     }
 
     /// Starts the restores of a batch of colors, abandoning another run's restores of the same names.
-    pub(super) async fn begin_restores(
+    pub(crate) async fn begin_restores(
         &self,
         fence: &Fence,
         colors: &[ColorToRestore],
@@ -152,7 +152,7 @@ impl Transfers {
     }
 
     /// Names a batch of restored colors. Returns the records of those with labels or a retention.
-    pub(super) async fn finish_restores(&self, colors: &[FilledColor]) -> Result<Vec<ColorRecord>, Failure> {
+    pub(crate) async fn finish_restores(&self, colors: &[FilledColor]) -> Result<Vec<ColorRecord>, Failure> {
         check_batch(colors.len())?;
         for definition in colors.iter().filter_map(|color| color.definition.as_ref()) {
             labels::check(&definition.labels)?;
@@ -168,7 +168,7 @@ impl Transfers {
         }
     }
 
-    pub(super) async fn abandon(&self, store: &dyn Metadata, to: Color) -> Result<(), Failure> {
+    pub(crate) async fn abandon(&self, store: &dyn Metadata, to: Color) -> Result<(), Failure> {
         operations::abandon_transfer(store, to).await.map_err(failure)?;
         // A cluster's only server does not watch its metadata, and would keep the records.
         let record = operations::color(store, to).await.map_err(failure)?;
@@ -178,14 +178,14 @@ impl Transfers {
         Ok(())
     }
 
-    pub(super) async fn survey(&self) -> Result<Survey, OperationError> {
+    pub(crate) async fn survey(&self) -> Result<Survey, OperationError> {
         let Some(cluster) = operations::cluster(self.catalog.metadata()).await? else { return Ok(Survey::default()) };
         let tree = operations::tree(self.catalog.metadata()).await?;
         let shards = tree.shards_below(Position(0)).map(|record| (record.shard, record.leaf)).collect();
         Ok(Survey { transfers: cluster.transfers(), balance: cluster.balance(), shards, voters: cluster.voters() })
     }
 
-    pub(super) async fn await_outcome(&self, transfer: &Transfer) -> Result<Outcome, Failure> {
+    pub(crate) async fn await_outcome(&self, transfer: &Transfer) -> Result<Outcome, Failure> {
         Ok(wait_for(async || self.outcome(transfer).await).await?.unwrap_or(Outcome::UnderWay))
     }
 
@@ -252,7 +252,7 @@ fn resolve(
 }
 
 /// Has a position serve in an epoch above `above`, and returns that epoch. `holder` is that of this server.
-pub(super) async fn renew(
+pub(crate) async fn renew(
     catalog: &Catalog,
     mode: &Mode,
     holder: Option<&Rc<PositionHolder>>,

@@ -25,8 +25,8 @@ use tokio::time::{sleep, timeout};
 
 use super::batcher::Batcher;
 use super::catalog::{Catalog, metadata_failure};
-use super::dialer::{DIAL_TIMEOUT, Dialer};
-use super::mode::Mode;
+use crate::server::dialer::{DIAL_TIMEOUT, Dialer};
+use crate::server::mode::Mode;
 
 /// The most requests whose colors a shard is asked about at once.
 const MAX_BATCH: usize = 256;
@@ -45,7 +45,7 @@ type Queue = Batcher<Vec<Color>, (), Unconfirmed>;
 
 /// The colors that each shard is about to be asked about. A shard that is silent delays no other.
 #[derive(Default)]
-pub(super) struct RefusalChecks(RefCell<BTreeMap<ShardId, Rc<Queue>>>);
+pub(crate) struct RefusalChecks(RefCell<BTreeMap<ShardId, Rc<Queue>>>);
 
 impl RefusalChecks {
     fn of(&self, shard: ShardId) -> Rc<Queue> {
@@ -54,7 +54,7 @@ impl RefusalChecks {
 }
 
 /// Fails with a retryable error while a shard may still serve one of these deleted colors.
-pub(super) async fn check_deletions_are_known(catalog: &Catalog, mode: &Mode, colors: &[Color]) -> Result<(), Failure> {
+pub(crate) async fn check_deletions_are_known(catalog: &Catalog, mode: &Mode, colors: &[Color]) -> Result<(), Failure> {
     let mut records = Vec::new();
     for color in colors {
         records.extend(catalog.finder().any_version(*color).await.map_err(metadata_failure)?);
@@ -64,7 +64,7 @@ pub(super) async fn check_deletions_are_known(catalog: &Catalog, mode: &Mode, co
 
 /// Like [`check_deletions_are_known`], given the records of colors whose tombstones this server's watch has applied.
 /// So its tree lacks only replicas that start with those tombstones.
-pub(super) async fn check_shards_refuse(
+pub(crate) async fn check_shards_refuse(
     catalog: &Catalog,
     mode: &Mode,
     deleted: &[ColorRecord],
@@ -212,7 +212,7 @@ async fn describe(dialer: &Dialer, node: &str) -> Option<NodeState> {
     serde_json::from_slice(&value?).ok()
 }
 
-pub(super) async fn ask_tail_at(dialer: Dialer, address: String, color: Color) -> Option<Answer> {
+pub(crate) async fn ask_tail_at(dialer: Dialer, address: String, color: Color) -> Option<Answer> {
     ask(dialer.probe(&address).await?, Request::Tail { id: 1, color }).await
 }
 

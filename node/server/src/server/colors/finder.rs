@@ -24,9 +24,9 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::dialer::{DIAL_TIMEOUT, Dialer};
 use super::predecessor::ask_tail_at;
 use crate::mirror::{LATE_AFTER, Mirror};
+use crate::server::dialer::{DIAL_TIMEOUT, Dialer};
 
 /// Delay of an answer that no shard has confirmed. This process may be the one that is cut off, and clients ask two
 /// other nodes in this time.
@@ -38,7 +38,7 @@ type Found = Result<Option<ColorRecord>, OperationError>;
 
 /// The ways to ask for a color.
 #[derive(Clone)]
-pub(super) enum Query {
+pub(crate) enum Query {
     Name(ColorName),
     /// By id, following moves.
     Current(Color),
@@ -78,7 +78,7 @@ struct Fence {
 }
 
 /// One server's reader of color records.
-pub(super) struct Finder {
+pub(crate) struct Finder {
     metadata: Arc<dyn Metadata>,
     mirror: Arc<Mirror>,
     /// `None` in a single-process cluster.
@@ -88,7 +88,7 @@ pub(super) struct Finder {
 }
 
 impl Finder {
-    pub(super) fn new(metadata: &Arc<dyn Metadata>, mirror: &Arc<Mirror>, dialer: Option<&Dialer>) -> Self {
+    pub(crate) fn new(metadata: &Arc<dyn Metadata>, mirror: &Arc<Mirror>, dialer: Option<&Dialer>) -> Self {
         Self {
             metadata: Arc::clone(metadata),
             mirror: Arc::clone(mirror),
@@ -99,12 +99,12 @@ impl Finder {
     }
 
     /// `None` in a single-process cluster.
-    pub(super) fn mirror(&self) -> Option<&Mirror> {
+    pub(crate) fn mirror(&self) -> Option<&Mirror> {
         self.dialer.is_some().then_some(&*self.mirror)
     }
 
     /// A record of which only the name and the shards may be used.
-    pub(super) async fn any_version(&self, color: Color) -> Found {
+    pub(crate) async fn any_version(&self, color: Color) -> Found {
         match self.mirror.color(color) {
             Some(record) => Ok(Some(record)),
             None => operations::color(&*self.metadata, color).await,
@@ -112,7 +112,7 @@ impl Finder {
     }
 
     /// A record for a client.
-    pub(super) async fn for_client(&self, query: Query, shard_info: impl Fn(ShardId) -> Option<ShardInfo>) -> Found {
+    pub(crate) async fn for_client(&self, query: Query, shard_info: impl Fn(ShardId) -> Option<ShardInfo>) -> Found {
         let confirmed = async {
             let record = query.look_in(&self.mirror)?;
             // A deletion is final.
@@ -135,14 +135,14 @@ impl Finder {
 
     /// Where a color is now. A client asks that after a refusal, and takes its own id in the answer to mean that the
     /// color was deleted. So the mirror answers only if it has the move or the deletion.
-    pub(super) async fn locate(&self, color: Color) -> Found {
+    pub(crate) async fn locate(&self, color: Color) -> Found {
         let changed = async { self.mirror.locate(color).filter(|it| it.color != color || it.is_tombstone()) };
         self.find(&Query::Current(color), changed).await
     }
 
     /// The record of a color that the replica has no state of. If the replica has forgotten the color, an older record
     /// would create it anew (I21). Also returns whether the record may be stale, and so holds only for now.
-    pub(super) async fn for_replica(&self, color: Color, forgettings: impl Fn() -> u64) -> (Found, bool) {
+    pub(crate) async fn for_replica(&self, color: Color, forgettings: impl Fn() -> u64) -> (Found, bool) {
         if self.dialer.is_none() {
             return (operations::color(&*self.metadata, color).await, false);
         }
@@ -166,7 +166,7 @@ impl Finder {
     }
 
     /// Lets [`Finder::for_replica`] use the mirror again after the replica has started, or may have forgotten colors.
-    pub(super) async fn renew_fence(&self, forgettings: u64) -> Result<(), OperationError> {
+    pub(crate) async fn renew_fence(&self, forgettings: u64) -> Result<(), OperationError> {
         if self.fence.get().is_none_or(|fence| fence.forgettings != forgettings) {
             // Every transaction that makes a tombstone also writes this record.
             let cluster = self.metadata.get(&Key::Cluster).await?;

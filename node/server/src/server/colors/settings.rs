@@ -13,9 +13,9 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 
 use super::catalog::metadata_failure;
-use super::driver::Driver;
-use super::fence::Fence;
-use super::mode::Mode;
+use crate::server::driver::Driver;
+use crate::server::fence::Fence;
+use crate::server::mode::Mode;
 
 /// The settings of those of a shard's colors that have any; empty without a shard.
 pub(crate) async fn settings_of(
@@ -29,7 +29,7 @@ pub(crate) async fn settings_of(
 }
 
 /// Passes changes of the metadata to the jobs.
-pub(super) struct SettingsKeeper {
+pub(crate) struct SettingsKeeper {
     /// Serializes retention changes, so that the last one committed is the one enforced.
     changing: Mutex<()>,
     driver: Rc<Driver>,
@@ -37,18 +37,18 @@ pub(super) struct SettingsKeeper {
 }
 
 impl SettingsKeeper {
-    pub(super) fn new(driver: &Rc<Driver>, mode: &Rc<Mode>) -> Self {
+    pub(crate) fn new(driver: &Rc<Driver>, mode: &Rc<Mode>) -> Self {
         Self { changing: Mutex::new(()), driver: Rc::clone(driver), mode: Rc::clone(mode) }
     }
 
     /// Replaces the settings of all colors.
-    pub(super) fn set_all(&self, settings: Vec<(Color, ColorSettings)>) {
+    pub(crate) fn set_all(&self, settings: Vec<(Color, ColorSettings)>) {
         self.driver.jobs().settings.borrow_mut().set_all(settings);
         self.driver.jobs().wake(retention::NAME);
     }
 
     /// Changes the settings of one of this server's colors.
-    pub(super) fn change(&self, color: Color, change: impl FnOnce(&ColorSettings) -> ColorSettings) {
+    pub(crate) fn change(&self, color: Color, change: impl FnOnce(&ColorSettings) -> ColorSettings) {
         let jobs = self.driver.jobs();
         let settings: &mut Settings = &mut jobs.settings.borrow_mut();
         let new = change(settings.get(color));
@@ -61,7 +61,7 @@ impl SettingsKeeper {
     }
 
     /// Adopts the settings in a reply about labels, if this is the only server.
-    pub(super) fn on_labels(&self, colors: &[(Color, Labels)]) {
+    pub(crate) fn on_labels(&self, colors: &[(Color, Labels)]) {
         if self.mode.is_only_server() {
             for (color, labels) in colors {
                 self.change(*color, |old| ColorSettings::new(old.bounds, labels));
@@ -70,7 +70,7 @@ impl SettingsKeeper {
     }
 
     /// Adopts the settings of colors that this server has written, if it is the only one.
-    pub(super) fn on_records(&self, records: &[ColorRecord]) {
+    pub(crate) fn on_records(&self, records: &[ColorRecord]) {
         if self.mode.is_only_server() {
             for record in records {
                 self.change(record.color, |_| ColorSettings::of(record));
@@ -80,7 +80,7 @@ impl SettingsKeeper {
 
     /// Changes a color's retention in the metadata. If the outcome is in doubt, the old one is enforced until the
     /// change is repeated.
-    pub(super) async fn set_retention(
+    pub(crate) async fn set_retention(
         self: &Rc<Self>,
         fence: &Fence,
         color: Color,

@@ -5,12 +5,12 @@ use flexlog_tree_config::{ColorRecord, Key, Revision};
 
 use super::batcher::Batcher;
 use super::catalog::Catalog;
-use super::fence::Fence;
+use crate::server::fence::Fence;
 
 const MAX_BATCH: usize = 64;
 
 /// A change without a record as its outcome must be made on its own.
-pub(super) struct LabelQueue(Batcher<(LabelChange, Fence), Option<ColorRecord>, OperationError>);
+pub(crate) struct LabelQueue(Batcher<(LabelChange, Fence), Option<ColorRecord>, OperationError>);
 
 impl Default for LabelQueue {
     fn default() -> Self {
@@ -20,7 +20,7 @@ impl Default for LabelQueue {
 
 impl LabelQueue {
     /// See [`operations::replace_labels`].
-    pub(super) async fn replace(
+    pub(crate) async fn replace(
         &self,
         catalog: &Catalog,
         fence: &Fence,

@@ -23,12 +23,12 @@ use flexlog_tree_config::{ClusterRecord, ColorName, ColorRecord, Key, Metadata};
 
 use super::batcher::Batcher;
 use super::catalog::{Catalog, color_name, metadata_failure, place};
-use super::fence::Fence;
-use super::mode::Mode;
 use super::operations::{failure, renew};
 use super::placement::Probes;
-use super::position::PositionHolder;
 use super::predecessor::check_deletions_are_known;
+use crate::server::fence::Fence;
+use crate::server::mode::Mode;
+use crate::server::position::PositionHolder;
 
 /// A creation that has waited this long is refused. Its client repeats it, unless that has given up.
 const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -63,7 +63,7 @@ enum Preparation {
 }
 
 /// Places and creates colors.
-pub(super) struct Creator {
+pub(crate) struct Creator {
     probes: Probes,
     /// The bound that the last restore used.
     deletion_bound: Cell<operations::DeletionBound>,
@@ -74,7 +74,7 @@ pub(super) struct Creator {
 }
 
 impl Creator {
-    pub(super) fn new(catalog: &Rc<Catalog>, mode: &Rc<Mode>, holder: Option<&Rc<PositionHolder>>) -> Self {
+    pub(crate) fn new(catalog: &Rc<Catalog>, mode: &Rc<Mode>, holder: Option<&Rc<PositionHolder>>) -> Self {
         Self {
             probes: Probes::default(),
             deletion_bound: Cell::default(),
@@ -86,7 +86,7 @@ impl Creator {
     }
 
     /// See [`Probes::avoid_lost_shards`].
-    pub(super) async fn avoid_lost_shards(
+    pub(crate) async fn avoid_lost_shards(
         &self,
         preferred: Placement,
         choose: impl Fn(&Tree) -> Result<Placement, Failure>,
@@ -96,7 +96,7 @@ impl Creator {
 
     /// Finds a color by name, or creates it in one step if `create` gives a placement. Also returns whether this call
     /// has created it. Only a new color gets the `definition` and the `creator`.
-    pub(super) async fn find_or_create(
+    pub(crate) async fn find_or_create(
         &self,
         fence: &Fence,
         name: &str,
@@ -189,13 +189,13 @@ impl Creator {
     }
 
     /// Places a new color, on shards that can append if possible.
-    pub(super) async fn place(&self, name: &ColorName, requested: &api::Placement) -> Result<Placement, Failure> {
+    pub(crate) async fn place(&self, name: &ColorName, requested: &api::Placement) -> Result<Placement, Failure> {
         let placement = place(&self.catalog.tree(), name, requested)?;
         Ok(self.avoid_lost_shards(placement, |tree| place(tree, name, requested)).await)
     }
 
     /// Like [`Creator::take_names`], for colors that are empty and take appends at once.
-    pub(super) async fn create<T>(
+    pub(crate) async fn create<T>(
         &self,
         fence: &Fence,
         names: &[ColorName],
@@ -211,7 +211,7 @@ impl Creator {
     }
 
     /// Fails while a shard serves a deleted color of such a name: a repeated deletion takes a missing name for success.
-    pub(super) async fn check_gone(&self, names: &[ColorName]) -> Result<(), Failure> {
+    pub(crate) async fn check_gone(&self, names: &[ColorName]) -> Result<(), Failure> {
         if self.mode.is_single_process() {
             return Ok(());
         }
@@ -257,7 +257,7 @@ impl Creator {
     }
 
     /// Creates the unnamed colors of a restore in one transaction. The names must be composed.
-    pub(super) async fn begin_restores(
+    pub(crate) async fn begin_restores(
         &self,
         fence: &Fence,
         colors: &[(ColorName, Placement)],
@@ -350,14 +350,14 @@ impl Creator {
     }
 
     /// The number of tombstones, for a new color whose name needs no check.
-    pub(super) fn deletions(&self) -> Deletions {
+    pub(crate) fn deletions(&self) -> Deletions {
         let mut deletions = Deletions::default();
         deletions.tombstones = self.catalog.deleted();
         deletions
     }
 
     /// Moves the owners of colors that are being restored past the epochs of the deleted colors of their names.
-    pub(super) async fn pass_deletions(&self, colors: &[UnnamedColor]) -> Result<(), Failure> {
+    pub(crate) async fn pass_deletions(&self, colors: &[UnnamedColor]) -> Result<(), Failure> {
         let (mut owners, mut deleted) = (BTreeSet::new(), Vec::new());
         // `begin_restores` has dealt with those of other owners.
         for UnnamedColor { transfer, .. } in colors.iter().filter(|color| color.transfer.to.is_successor()) {

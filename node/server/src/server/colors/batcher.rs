@@ -12,7 +12,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(20);
 type Reply<O, E> = oneshot::Sender<Result<O, E>>;
 
 /// The queue for one kind of request. The caller that is first in line runs each batch.
-pub(super) struct Batcher<I, O, E> {
+pub(crate) struct Batcher<I, O, E> {
     /// Bounded by the permits for metadata requests.
     waiting: parking_lot::Mutex<VecDeque<(I, Reply<O, E>)>>,
     /// Held while a batch runs. It has the time before which none begins.
@@ -22,19 +22,19 @@ pub(super) struct Batcher<I, O, E> {
 }
 
 impl<I, O, E: Clone> Batcher<I, O, E> {
-    pub(super) fn new(max_len: usize) -> Self {
+    pub(crate) fn new(max_len: usize) -> Self {
         Self { waiting: parking_lot::Mutex::default(), turn: Mutex::default(), max_len, pauses: false }
     }
 
     /// For batches that rewrite the cluster's record. After a batch of several it pauses for half as long as that took,
     /// or a failover's claim would conflict with one batch after another.
-    pub(super) fn pausing(max_len: usize) -> Self {
+    pub(crate) fn pausing(max_len: usize) -> Self {
         Self { pauses: true, ..Self::new(max_len) }
     }
 
     /// Returns the outcome of `input`; `None` if `run` gave it none, or was cancelled. `run` returns the outcomes in
     /// the order of its inputs. Its error fails all that wait, since the timeouts of their batches would add up.
-    pub(super) async fn submit(
+    pub(crate) async fn submit(
         &self,
         input: I,
         run: impl AsyncFn(Vec<I>) -> Result<Vec<O>, E>,

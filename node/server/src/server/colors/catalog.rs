@@ -16,11 +16,11 @@ use tokio::time::timeout;
 
 use super::finder::{Finder, Query};
 use super::label_queue::LabelQueue;
-use super::mode::Mode;
 use super::predecessor::RefusalChecks;
 use super::tombstones::Tombstones;
 use crate::logging;
 use crate::mirror::WATCH_TIMEOUT;
+use crate::server::mode::Mode;
 
 /// The most colors in one page of the list, and the size at which it ends earlier: each has its replicas' addresses.
 const COLORS_PER_PAGE: usize = 1000;
@@ -29,7 +29,7 @@ const PAGE_BYTES: usize = 1 << 20;
 const MAX_CACHED: usize = 28_000;
 
 /// The reason why requests for a color are refused.
-pub(super) enum NotServed {
+pub(crate) enum NotServed {
     NoSuchColor,
     Deleted,
     /// The color is not on this replica's shard.
@@ -40,7 +40,7 @@ pub(super) enum NotServed {
 
 impl NotServed {
     /// The failure to send in answer to a request.
-    pub(super) fn failure(&self, color: Color) -> Failure {
+    pub(crate) fn failure(&self, color: Color) -> Failure {
         match self {
             Self::NoSuchColor => Failure::NoSuchColor(format!("with id {color}")),
             Self::Deleted => Failure::deleted(color),
@@ -54,7 +54,7 @@ impl NotServed {
     }
 
     /// The refusal to send in answer to an append.
-    pub(super) fn refusal(&self) -> AppendRefusal {
+    pub(crate) fn refusal(&self) -> AppendRefusal {
         if matches!(self, Self::NoSuchColor | Self::Deleted) {
             AppendRefusal::NoSuchColor
         } else {
@@ -64,7 +64,7 @@ impl NotServed {
 }
 
 /// The cached tree, and caches of which colors are served here or deleted.
-pub(super) struct Catalog {
+pub(crate) struct Catalog {
     metadata: Arc<dyn Metadata>,
     local: Arc<dyn Metadata>,
     finder: Finder,
@@ -88,7 +88,7 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) fn new(
+    pub(crate) fn new(
         metadata: Arc<dyn Metadata>,
         local: Arc<dyn Metadata>,
         finder: Finder,
@@ -112,30 +112,30 @@ impl Catalog {
         }
     }
 
-    pub(super) fn metadata(&self) -> &dyn Metadata {
+    pub(crate) fn metadata(&self) -> &dyn Metadata {
         &*self.metadata
     }
 
-    pub(super) fn shared_metadata(&self) -> Arc<dyn Metadata> {
+    pub(crate) fn shared_metadata(&self) -> Arc<dyn Metadata> {
         Arc::clone(&self.metadata)
     }
 
     /// The process's own copy of the metadata, which is at least as new as [`Catalog::applied`]. Its listings may omit
     /// the live colors that have no setting or are not on this server's shard.
-    pub(super) fn local(&self) -> &dyn Metadata {
+    pub(crate) fn local(&self) -> &dyn Metadata {
         &*self.local
     }
 
-    pub(super) fn shared_local(&self) -> Arc<dyn Metadata> {
+    pub(crate) fn shared_local(&self) -> Arc<dyn Metadata> {
         Arc::clone(&self.local)
     }
 
-    pub(super) fn refusal_checks(&self) -> &RefusalChecks {
+    pub(crate) fn refusal_checks(&self) -> &RefusalChecks {
         &self.refusal_checks
     }
 
     /// The cluster's record and its version, once this server has applied every creation, move and deletion up to it.
-    pub(super) async fn current_cluster(
+    pub(crate) async fn current_cluster(
         &self,
         mode: &Mode,
         failure: impl Fn(OperationError) -> Failure,
@@ -145,101 +145,101 @@ impl Catalog {
         Ok((version, cluster))
     }
 
-    pub(super) async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
+    pub(crate) async fn versioned_cluster(&self) -> Result<(Revision, ClusterRecord), OperationError> {
         operations::versioned_cluster(self.metadata()).await
     }
 
     /// Waits until this server has applied all changes up to `revision`. A cluster's only server makes them all itself.
-    pub(super) async fn wait_for(&self, mode: &Mode, revision: Revision) -> Result<(), Failure> {
+    pub(crate) async fn wait_for(&self, mode: &Mode, revision: Revision) -> Result<(), Failure> {
         let mut applied = self.applied();
         let caught_up = applied.wait_for(|applied| mode.is_only_server() || *applied >= revision);
         let lagging = |_| Failure::NotReady("this server is catching up with the metadata: try again".to_owned());
         timeout(WATCH_TIMEOUT, caught_up).await.map(drop).map_err(lagging)
     }
 
-    pub(super) fn label_queue(&self) -> &LabelQueue {
+    pub(crate) fn label_queue(&self) -> &LabelQueue {
         &self.label_queue
     }
 
-    pub(super) fn finder(&self) -> &Finder {
+    pub(crate) fn finder(&self) -> &Finder {
         &self.finder
     }
 
     /// Subscribes to the revision up to which all changes of the metadata are applied.
-    pub(super) fn applied(&self) -> watch::Receiver<Revision> {
+    pub(crate) fn applied(&self) -> watch::Receiver<Revision> {
         self.applied.subscribe()
     }
 
-    pub(super) fn set_applied(&self, revision: Revision) {
+    pub(crate) fn set_applied(&self, revision: Revision) {
         self.applied.send_replace(revision);
     }
 
     /// Waits until no other color is being created or deleted through this server.
-    pub(super) async fn lock_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+    pub(crate) async fn lock_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.changing.lock().await
     }
 
     /// The borrow must not be held across an await.
-    pub(super) fn tombstones(&self) -> Ref<'_, Tombstones> {
+    pub(crate) fn tombstones(&self) -> Ref<'_, Tombstones> {
         self.tombstones.borrow()
     }
 
     /// The borrow must not be held while the engine runs, or across an await.
-    pub(super) fn tree(&self) -> Ref<'_, Tree> {
+    pub(crate) fn tree(&self) -> Ref<'_, Tree> {
         self.tree.borrow()
     }
 
-    pub(super) fn update_tree<T>(&self, change: impl FnOnce(&mut Tree) -> T) -> T {
+    pub(crate) fn update_tree<T>(&self, change: impl FnOnce(&mut Tree) -> T) -> T {
         let result = change(&mut self.tree.borrow_mut());
         self.level.set(self.tree().level());
         result
     }
 
-    pub(super) fn level(&self) -> u32 {
+    pub(crate) fn level(&self) -> u32 {
         self.level.get()
     }
 
     /// Whether a color is already known to be served here.
-    pub(super) fn knows(&self, color: Color) -> bool {
+    pub(crate) fn knows(&self, color: Color) -> bool {
         self.served.borrow().contains(&color)
     }
 
     /// The number of colors that have a tombstone.
-    pub(super) fn deleted(&self) -> u64 {
+    pub(crate) fn deleted(&self) -> u64 {
         self.tombstones.borrow().colors().len() as u64
     }
 
     /// Whether a color is deleted. A moved color is not: only its replica knows whether an append to it committed
     /// before the move.
-    pub(super) fn is_deleted(&self, color: Color) -> bool {
+    pub(crate) fn is_deleted(&self, color: Color) -> bool {
         self.tombstones.borrow().is_deleted(color)
     }
 
     /// Stops serving a color. Returns whether its tombstone is new.
-    pub(super) fn mark_deleted(&self, tombstone: &ColorRecord) -> bool {
+    pub(crate) fn mark_deleted(&self, tombstone: &ColorRecord) -> bool {
         self.served.borrow_mut().remove(&tombstone.color);
         self.tombstones.borrow_mut().insert(tombstone)
     }
 
     /// Notes that no shard was found to serve a deleted color.
-    pub(super) fn mark_checked(&self, color: Color) {
+    pub(crate) fn mark_checked(&self, color: Color) {
         self.tombstones.borrow_mut().mark_checked(color);
     }
 
     /// Discards all that is cached of a color whose tombstone was removed.
-    pub(super) fn forget(&self, color: Color) {
+    pub(crate) fn forget(&self, color: Color) {
         self.tombstones.borrow_mut().remove(color);
         self.served.borrow_mut().remove(&color);
         self.color_shards.borrow_mut().remove(&color);
     }
 
     /// Evicts colors from the cache of those that are served here.
-    pub(super) fn evict_served(&self, is_evicted: impl Fn(Color) -> bool) {
+    pub(crate) fn evict_served(&self, is_evicted: impl Fn(Color) -> bool) {
         self.served.borrow_mut().retain(|color| !is_evicted(*color));
     }
 
     /// Finds out whether a color is served here. `forgettings` reads `Engine::forgettings`.
-    pub(super) async fn check(&self, color: Color, forgettings: impl Fn() -> u64) -> Result<(), NotServed> {
+    pub(crate) async fn check(&self, color: Color, forgettings: impl Fn() -> u64) -> Result<(), NotServed> {
         if self.is_deleted(color) {
             return Err(NotServed::Deleted);
         }
@@ -253,7 +253,7 @@ impl Catalog {
     }
 
     /// The shards of a color. If there are none, [`Catalog::check`] gives the reason.
-    pub(super) async fn shards_of(&self, color: Color) -> Result<Rc<[ShardId]>, OperationError> {
+    pub(crate) async fn shards_of(&self, color: Color) -> Result<Rc<[ShardId]>, OperationError> {
         if let Some(shards) = self.color_shards.borrow().get(&color) {
             return Ok(Rc::clone(shards));
         }
@@ -268,7 +268,7 @@ impl Catalog {
     }
 
     /// The shard of all colors that a position owns, if it leads one shard and has no children.
-    pub(super) fn only_shard_below(&self, owner: Position) -> Option<ShardId> {
+    pub(crate) fn only_shard_below(&self, owner: Position) -> Option<ShardId> {
         let tree = self.tree();
         let mut led = tree.led_by(owner);
         let shard = led.next()?.shard;
@@ -276,7 +276,7 @@ impl Catalog {
     }
 
     /// Checks that a color is served here, and caches that. The record must be current.
-    pub(super) fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
+    pub(crate) fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
         self.check_record(record)?;
         let mut served = self.served.borrow_mut();
         if served.len() >= MAX_CACHED {
@@ -295,31 +295,31 @@ impl Catalog {
     }
 
     /// Finds a color for a client.
-    pub(super) async fn find(&self, query: Query) -> Result<Option<ColorRecord>, Failure> {
+    pub(crate) async fn find(&self, query: Query) -> Result<Option<ColorRecord>, Failure> {
         self.finder.for_client(query, |shard| self.shard_info(shard)).await.map_err(metadata_failure)
     }
 
     /// Whether the process's own copy has a color of this name.
-    pub(super) async fn has_heard_of(&self, name: &str) -> bool {
+    pub(crate) async fn has_heard_of(&self, name: &str) -> bool {
         let Ok(name) = ColorName::new(name) else { return false };
         matches!(operations::find_color(self.local(), &name).await, Ok(Some(_)))
     }
 
     /// Finds a color by name.
-    pub(super) async fn lookup(&self, name: &str) -> Result<ColorRecord, Failure> {
+    pub(crate) async fn lookup(&self, name: &str) -> Result<ColorRecord, Failure> {
         let found = self.find(Query::Name(color_name(name)?)).await?;
         found.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))
     }
 
     /// The next page of colors, ordered by name.
-    pub(super) async fn page(&self, after: Option<&str>) -> Result<Vec<ColorInfo>, Failure> {
+    pub(crate) async fn page(&self, after: Option<&str>) -> Result<Vec<ColorInfo>, Failure> {
         let after = after.map(color_name).transpose()?;
         let page = operations::colors_by_name(&*self.metadata, after.as_ref(), COLORS_PER_PAGE).await;
         Ok(first_page(page.map_err(metadata_failure)?.into_iter().map(|record| self.info(record))))
     }
 
     /// A shard's view, and the addresses of its members.
-    pub(super) fn shard_info(&self, shard: ShardId) -> Option<ShardInfo> {
+    pub(crate) fn shard_info(&self, shard: ShardId) -> Option<ShardInfo> {
         let tree = self.tree();
         let view = tree.shard(shard)?.view.clone();
         let replicas = || tree.replicas_of(shard).map(|record| (record.replica, &record.addresses[..]));
@@ -328,7 +328,7 @@ impl Catalog {
     }
 
     /// Describes a color for clients.
-    pub(super) fn info(&self, record: ColorRecord) -> ColorInfo {
+    pub(crate) fn info(&self, record: ColorRecord) -> ColorInfo {
         let tree = self.tree();
         let shards = record.shards.into_iter().filter_map(|shard| self.shard_info(shard)).collect();
         let owner = tree.position(record.owner).map(|owner| owner.name.clone()).unwrap_or_default();
@@ -363,13 +363,13 @@ fn check_shard(own: Option<ShardId>, shards: &[ShardId]) -> Result<(), NotServed
     }
 }
 
-pub(super) fn color_name(name: &str) -> Result<ColorName, Failure> {
+pub(crate) fn color_name(name: &str) -> Result<ColorName, Failure> {
     ColorName::new(name).map_err(|error| Failure::BadName { name: name.to_owned(), why: error.to_string() })
 }
 
 /// Places a new color. By default its shard is chosen by a hash of its name, and that shard's leaf owns it, so that its
 /// requests go no further up the tree. The root owns a wide color.
-pub(super) fn place(tree: &Tree, name: &ColorName, requested: &api::Placement) -> Result<Placement, Failure> {
+pub(crate) fn place(tree: &Tree, name: &ColorName, requested: &api::Placement) -> Result<Placement, Failure> {
     let width = requested.width.max(1);
     let top = match &requested.owner {
         None => Position(0),
@@ -417,7 +417,7 @@ fn member_address<'a>(member: ReplicaId, replicas: impl Iterator<Item = (Replica
     found.and_then(|(_, addresses)| addresses.first()).cloned().unwrap_or_default()
 }
 
-pub(super) fn metadata_failure(error: OperationError) -> Failure {
+pub(crate) fn metadata_failure(error: OperationError) -> Failure {
     match error {
         OperationError::TooManyColors(_) => Failure::TooManyColors(MAX_COLORS as u64),
         // This server's copy of the tree is stale.

@@ -17,8 +17,8 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 
 use super::catalog::Catalog;
-use super::dialer::Dialer;
-use super::mode::Mode;
+use crate::server::dialer::Dialer;
+use crate::server::mode::Mode;
 
 /// The result of a probe is reused for this multiple of its duration, so that creations spend little time on probes,
 /// even on those that time out.
@@ -35,12 +35,12 @@ struct Probe {
 
 /// The last probe of each shard. Its lock is held during a probe, which concurrent creations therefore share.
 #[derive(Default)]
-pub(super) struct Probes(RefCell<BTreeMap<ShardId, Rc<Mutex<Probe>>>>);
+pub(crate) struct Probes(RefCell<BTreeMap<ShardId, Rc<Mutex<Probe>>>>);
 
 impl Probes {
     /// Replaces a placement on an unavailable shard with the one that `choose` finds among the others. Keeps it if
     /// there is none.
-    pub(super) async fn avoid_lost_shards(
+    pub(crate) async fn avoid_lost_shards(
         &self,
         catalog: &Catalog,
         mode: &Mode,

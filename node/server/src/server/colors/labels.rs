@@ -9,8 +9,8 @@ use flexlog_tree_config::operations::{self, LabelChange, OperationError};
 
 use super::catalog::{Catalog, color_name, metadata_failure};
 use super::creation::Creator;
-use super::fence::Fence;
 use super::finder::Query;
+use crate::server::fence::Fence;
 
 /// The most colors that one request lists.
 const COLORS_PER_PAGE: usize = 1000;
@@ -21,7 +21,7 @@ fn reply(record: &ColorRecord) -> LabelReply {
 }
 
 /// Answers a request that has passed authorization. A list has only the colors whose names are `is_visible`.
-pub(super) async fn answer_labels(
+pub(crate) async fn answer_labels(
     catalog: &Catalog,
     creator: &Creator,
     fence: &Fence,
@@ -78,7 +78,7 @@ fn check_key_lifetime(labels: &Labels) -> Result<(), Failure> {
 }
 
 /// Checks that the changed labels which nodes act on are valid.
-pub(super) fn check_change(before: &Labels, after: &Labels) -> Result<(), Failure> {
+pub(crate) fn check_change(before: &Labels, after: &Labels) -> Result<(), Failure> {
     if after.get(POLICY_LABEL) != before.get(POLICY_LABEL) {
         Compaction::of(after)?;
     }

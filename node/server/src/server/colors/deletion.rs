@@ -13,9 +13,9 @@ use flexlog_tree_config::{ColorRecord, CommitError, Key, Revision};
 
 use super::batcher::Batcher;
 use super::catalog::{Catalog, NotServed, metadata_failure};
-use super::driver::Driver;
-use super::mode::Mode;
 use super::predecessor::check_shards_refuse;
+use crate::server::driver::Driver;
+use crate::server::mode::Mode;
 
 /// A color's tombstones, and the revision of their batch.
 type Deleted = (Vec<ColorRecord>, Revision);
@@ -30,7 +30,7 @@ impl Default for DeletionQueue {
 }
 
 /// Applies tombstones to the catalog, the engine and the jobs together.
-pub(super) struct Deleter {
+pub(crate) struct Deleter {
     queue: Arc<DeletionQueue>,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
@@ -38,13 +38,13 @@ pub(super) struct Deleter {
 }
 
 impl Deleter {
-    pub(super) fn new(queue: &Arc<DeletionQueue>, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
+    pub(crate) fn new(queue: &Arc<DeletionQueue>, driver: &Rc<Driver>, catalog: &Rc<Catalog>, mode: &Rc<Mode>) -> Self {
         Self { queue: Arc::clone(queue), driver: Rc::clone(driver), catalog: Rc::clone(catalog), mode: Rc::clone(mode) }
     }
 
     /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known. Fails with a
     /// retryable error while a shard may still serve the color.
-    pub(super) async fn delete_color(&self, color: Color) -> Result<(), Failure> {
+    pub(crate) async fn delete_color(&self, color: Color) -> Result<(), Failure> {
         let (tombstones, revision) = loop {
             let outcome = self.queue.0.submit(color, async |colors| self.delete_all(colors).await).await?;
             if let Some(deleted) = outcome.flatten() {
@@ -82,7 +82,7 @@ impl Deleter {
 
     /// Refuses a color from now on, and schedules the reclamation of its space. Returns whether the deletion is new to
     /// this server's replicas.
-    pub(super) fn note_deleted(&self, tombstone: &ColorRecord) -> bool {
+    pub(crate) fn note_deleted(&self, tombstone: &ColorRecord) -> bool {
         let is_new = self.catalog.mark_deleted(tombstone) && self.driver.engine().has_members();
         if is_new {
             self.driver.jobs().settings.borrow_mut().on_deleted(tombstone.color);
@@ -92,20 +92,20 @@ impl Deleter {
     }
 
     /// Like [`Deleter::note_deleted`], for a running server: also ends the color's readers.
-    pub(super) fn color_deleted(&self, tombstone: &ColorRecord) {
+    pub(crate) fn color_deleted(&self, tombstone: &ColorRecord) {
         if self.note_deleted(tombstone) {
             self.driver.step(|engine| engine.color_deleted(tombstone.color));
         }
     }
 
     /// Handles the removal of a tombstone.
-    pub(super) fn color_forgotten(&self, color: Color) {
+    pub(crate) fn color_forgotten(&self, color: Color) {
         self.catalog.forget(color);
         self.driver.jobs().settings.borrow_mut().on_forgotten(color);
     }
 
     /// Replaces all known tombstones, after the metadata watch has missed changes.
-    pub(super) fn replace_tombstones(&self, tombstones: &[ColorRecord]) {
+    pub(crate) fn replace_tombstones(&self, tombstones: &[ColorRecord]) {
         let mut removed: BTreeSet<Color> = self.catalog.tombstones().colors().collect();
         for tombstone in tombstones {
             removed.remove(&tombstone.color);

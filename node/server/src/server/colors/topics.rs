@@ -22,11 +22,11 @@ use self::names::Names;
 use super::catalog::Catalog;
 use super::creation::Creator;
 use super::deletion::Deleter;
-use super::fence::Fence;
 use super::finder::Query;
 use super::labels::check_change;
 use super::operations::failure;
 use super::settings::SettingsKeeper;
+use crate::server::fence::Fence;
 
 /// How long a lookup waits for an unfinished change. After that, the partitions that exist are served.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ fn topic_of(first: &ColorRecord) -> TopicRecord {
     TopicRecord { name: first.name.to_string(), color: first.color, definition: first.definition() }
 }
 
-pub(super) struct Topics {
+pub(crate) struct Topics {
     finisher: Rc<Finisher>,
     names: Names,
     catalog: Rc<Catalog>,
@@ -47,7 +47,7 @@ pub(super) struct Topics {
 }
 
 impl Topics {
-    pub(super) fn new(
+    pub(crate) fn new(
         catalog: &Rc<Catalog>,
         creator: &Rc<Creator>,
         deleter: &Rc<Deleter>,
@@ -64,11 +64,11 @@ impl Topics {
     }
 
     /// Passes a change of a color on to the other partitions, if it is the first of a topic.
-    pub(super) async fn finish(&self, color: Color) -> Result<(), Failure> {
+    pub(crate) async fn finish(&self, color: Color) -> Result<(), Failure> {
         Box::pin(self.finisher.finish(color)).await
     }
 
-    pub(super) async fn get(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
+    pub(crate) async fn get(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
         if !self.names.catch_up().await.unwrap_or(false) {
             return Ok(self.catalog.find(Query::Name(name)).await?.as_ref().map(topic_of));
         }
@@ -80,7 +80,7 @@ impl Topics {
         Ok(Some(topic_of(&first)))
     }
 
-    pub(super) async fn peek(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
+    pub(crate) async fn peek(&self, name: ColorName) -> Result<Option<TopicRecord>, Failure> {
         let is_current = self.names.catch_up().await.unwrap_or(false);
         let Some(first) = self.names.get(&name).await? else { return self.get(name).await };
         if is_current {
@@ -89,7 +89,7 @@ impl Topics {
         Ok(Some(topic_of(&first)))
     }
 
-    pub(super) async fn list(&self, after: Option<ColorName>) -> Result<TopicPage, Failure> {
+    pub(crate) async fn list(&self, after: Option<ColorName>) -> Result<TopicPage, Failure> {
         let is_current = self.names.catch_up().await?;
         if !is_current && after.is_none() {
             sleep(STALE_LIST_DELAY).await;
@@ -106,7 +106,7 @@ impl Topics {
         Ok(TopicPage { topics, next })
     }
 
-    pub(super) async fn describe(&self, topic: &TopicRecord) -> Result<Description, Failure> {
+    pub(crate) async fn describe(&self, topic: &TopicRecord) -> Result<Description, Failure> {
         self.names.catch_up().await?;
         let first = &topic.definition;
         let (mut definition, mut differing) = (first.clone(), Vec::new());
@@ -163,7 +163,7 @@ impl Topics {
         }
     }
 
-    pub(super) async fn create(
+    pub(crate) async fn create(
         &self,
         fence: &Fence,
         name: &ColorName,
@@ -189,7 +189,7 @@ impl Topics {
         }
     }
 
-    pub(super) async fn change(
+    pub(crate) async fn change(
         &self,
         fence: &Fence,
         expected: &TopicRecord,
@@ -222,7 +222,7 @@ impl Topics {
         self.names.catch_up().await.map(drop)
     }
 
-    pub(super) async fn delete(&self, color: Color) -> Result<(), Failure> {
+    pub(crate) async fn delete(&self, color: Color) -> Result<(), Failure> {
         let store = self.catalog.metadata();
         while let Some(first) = First::read(store, color).await.map_err(failure)? {
             if first.try_delete(store).await.map_err(failure)? {

@@ -20,7 +20,7 @@ enum Tombstone {
 
 /// The tombstones of all shards.
 #[derive(Default)]
-pub(super) struct Tombstones {
+pub(crate) struct Tombstones {
     by_id: FxHashMap<Color, Tombstone>,
     /// The deleted colors, by the hash of their name.
     by_name: BTreeSet<(u64, Color)>,
@@ -32,47 +32,47 @@ impl Tombstones {
         self.hasher.hash_one(name.composed().as_str())
     }
 
-    pub(super) fn colors(&self) -> impl ExactSizeIterator<Item = Color> {
+    pub(crate) fn colors(&self) -> impl ExactSizeIterator<Item = Color> {
         self.by_id.keys().copied()
     }
 
     /// Whether a color was deleted rather than moved.
-    pub(super) fn is_deleted(&self, color: Color) -> bool {
+    pub(crate) fn is_deleted(&self, color: Color) -> bool {
         matches!(self.by_id.get(&color), Some(Tombstone::Deleted { .. }))
     }
 
-    pub(super) fn is_moved(&self, color: Color) -> bool {
+    pub(crate) fn is_moved(&self, color: Color) -> bool {
         matches!(self.by_id.get(&color), Some(Tombstone::Moved))
     }
 
     /// The deleted colors of this name.
-    pub(super) fn named(&self, name: &ColorName) -> impl Iterator<Item = Color> {
+    pub(crate) fn named(&self, name: &ColorName) -> impl Iterator<Item = Color> {
         let hash = self.hash(name);
         self.by_name.range((hash, Color(0))..=(hash, Color(u64::MAX))).map(|(_, color)| *color)
     }
 
     /// The deleted colors of this name that a shard may still serve.
-    pub(super) fn unchecked(&self, name: &ColorName) -> Vec<Color> {
+    pub(crate) fn unchecked(&self, name: &ColorName) -> Vec<Color> {
         self.named(name).filter(|color| self.is_unchecked(*color)).collect()
     }
 
-    pub(super) fn is_unchecked(&self, color: Color) -> bool {
+    pub(crate) fn is_unchecked(&self, color: Color) -> bool {
         matches!(self.by_id.get(&color), Some(Tombstone::Deleted { is_checked: false, .. }))
     }
 
-    pub(super) fn mark_checked(&mut self, color: Color) {
+    pub(crate) fn mark_checked(&mut self, color: Color) {
         if let Some(Tombstone::Deleted { is_checked, .. }) = self.by_id.get_mut(&color) {
             *is_checked = true;
         }
     }
 
     /// The owners of the deleted colors of this name.
-    pub(super) fn owners_of(&self, name: &ColorName) -> Vec<Position> {
+    pub(crate) fn owners_of(&self, name: &ColorName) -> Vec<Position> {
         Vec::from_iter(self.named(name).map(Color::owner).collect::<BTreeSet<_>>())
     }
 
     /// Returns whether the tombstone is new, or turns a moved color into a deleted one.
-    pub(super) fn insert(&mut self, record: &ColorRecord) -> bool {
+    pub(crate) fn insert(&mut self, record: &ColorRecord) -> bool {
         if self.is_deleted(record.color) || record.moved_to().is_some() && self.by_id.contains_key(&record.color) {
             return false;
         }
@@ -86,7 +86,7 @@ impl Tombstones {
         true
     }
 
-    pub(super) fn remove(&mut self, color: Color) {
+    pub(crate) fn remove(&mut self, color: Color) {
         if let Some(Tombstone::Deleted { name_hash, .. }) = self.by_id.remove(&color) {
             self.by_name.remove(&(name_hash, color));
         }
