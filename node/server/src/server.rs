@@ -10,15 +10,11 @@
 //! A node, or a process with several shards or replicas, runs one server for each, on its own thread. To its peers, and
 //! in these modules, each such server counts as a process.
 
-mod access;
+mod clients;
 mod colors;
-mod connections;
-mod control;
 mod decisions;
 mod dialer;
 mod driver;
-mod fence;
-mod finalizer;
 mod follow;
 mod handover;
 mod jobs;
@@ -26,16 +22,12 @@ mod lifecycle;
 mod lost_shards;
 mod mode;
 mod monitor;
-mod outbox;
 mod peers;
 mod piggyback;
 mod polling;
 mod position;
 mod reconcile;
-mod relay;
-mod requests;
 mod siblings;
-mod since;
 mod status;
 mod throttle;
 mod views;
@@ -55,8 +47,17 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 
 #[cfg(feature = "raft")]
-pub(crate) use self::access::is_process_name;
-use self::access::{Origin, RequestFilter, Rights};
+pub(crate) use self::clients::access::is_process_name;
+use self::clients::access::{Origin, RequestFilter, Rights};
+use self::clients::connections::Connections;
+#[cfg(feature = "raft")]
+pub(crate) use self::clients::connections::{HANDSHAKE_TIMEOUT, next_connection};
+use self::clients::control::ControlHandler;
+#[cfg(feature = "raft")]
+pub(crate) use self::clients::control::NodeControl;
+#[cfg(feature = "raft")]
+pub(crate) use self::clients::finalizer::processes;
+use self::clients::requests::{Dispatcher, MetadataRequests};
 use self::colors::catalog::Catalog;
 use self::colors::creation::Creator;
 use self::colors::deletion::Deleter;
@@ -68,18 +69,10 @@ pub(crate) use self::colors::operations::{failure, reply};
 use self::colors::settings::SettingsKeeper;
 pub(crate) use self::colors::settings::settings_of;
 use self::colors::topics::Topics;
-use self::connections::Connections;
-#[cfg(feature = "raft")]
-pub(crate) use self::connections::{HANDSHAKE_TIMEOUT, next_connection};
-use self::control::ControlHandler;
-#[cfg(feature = "raft")]
-pub(crate) use self::control::NodeControl;
 use self::decisions::Decisions;
 #[cfg(feature = "raft")]
 pub(crate) use self::dialer::Dialer;
 use self::driver::Driver;
-#[cfg(feature = "raft")]
-pub(crate) use self::finalizer::processes;
 use self::follow::Follower;
 pub(crate) use self::follow::{address_of, revision};
 pub(crate) use self::handover::Directory;
@@ -98,7 +91,6 @@ use self::peers::LinkEvents;
 pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
-use self::requests::{Dispatcher, MetadataRequests};
 pub(crate) use self::siblings::Siblings;
 use self::status::StatusReporter;
 pub(crate) use self::throttle::Throttle;

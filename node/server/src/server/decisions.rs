@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::Identity;
-use super::access::Origin;
+use super::clients::access::Origin;
 use super::colors::catalog::Catalog;
 use super::dialer::DIAL_TIMEOUT;
 use super::mode::Mode;

@@ -11,8 +11,8 @@ use flexlog_protocol::net::{Accepted, ClientConnection, NodeConnection, in_proce
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::access::Origin;
-use super::connections::HANDSHAKE_TIMEOUT;
+use super::clients::access::Origin;
+use super::clients::connections::HANDSHAKE_TIMEOUT;
 use crate::access::Access;
 use crate::access::caller::Credential;
 use crate::admission::Ticket;

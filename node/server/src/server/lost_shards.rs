@@ -13,11 +13,11 @@ use futures::future::join_all;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::clients::fence::Fence;
 use super::colors::catalog::Catalog;
 use super::colors::operations::failure;
 use super::dialer::Dialer;
 use super::driver::Driver;
-use super::fence::Fence;
 use super::mode::Mode;
 use crate::logging;
 

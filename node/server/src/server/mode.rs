@@ -8,7 +8,7 @@ use flexlog_protocol::api::LinkStatus;
 use flexlog_protocol::{ReplicaId, ShardId};
 use flexlog_tree_config::operations::Tree;
 
-use super::control::NodeControl;
+use super::clients::control::NodeControl;
 use super::dialer::Dialer;
 use super::handover::Directory;
 use super::peers::Peers;

@@ -16,8 +16,8 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::Identity;
+use super::clients::connections::Connections;
 use super::colors::catalog::Catalog;
-use super::connections::Connections;
 use super::driver::{Driver, ticks};
 use super::lifecycle::Lifecycle;
 use super::mode::Mode;

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
-use super::access::Origin;
+use super::clients::access::Origin;
 use super::handover::{Directory, Handoff};
 use super::hello;
 use super::peers::Peers;

@@ -10,9 +10,9 @@ use flexlog_tree_config::record::{ClusterRecord, PositionRecord, ReplicaRecord, 
 use tokio::time::timeout;
 
 use super::Identity;
-use super::access::Rights;
+use super::clients::access::Rights;
+use super::clients::connections::Connections;
 use super::colors::catalog::Catalog;
-use super::connections::Connections;
 use super::driver::Driver;
 use super::jobs::orphans::OrphanFinder;
 use super::mode::Mode;

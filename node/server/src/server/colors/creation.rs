@@ -26,7 +26,7 @@ use super::catalog::{Catalog, color_name, metadata_failure, place};
 use super::operations::{failure, renew};
 use super::placement::Probes;
 use super::predecessor::check_deletions_are_known;
-use crate::server::fence::Fence;
+use crate::server::clients::fence::Fence;
 use crate::server::mode::Mode;
 use crate::server::position::PositionHolder;
 

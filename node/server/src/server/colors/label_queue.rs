@@ -5,7 +5,7 @@ use flexlog_tree_config::{ColorRecord, Key, Revision};
 
 use super::batcher::Batcher;
 use super::catalog::Catalog;
-use crate::server::fence::Fence;
+use crate::server::clients::fence::Fence;
 
 const MAX_BATCH: usize = 64;
 

@@ -10,7 +10,7 @@ use flexlog_tree_config::operations::{self, LabelChange, OperationError};
 use super::catalog::{Catalog, color_name, metadata_failure};
 use super::creation::Creator;
 use super::finder::Query;
-use crate::server::fence::Fence;
+use crate::server::clients::fence::Fence;
 
 /// The most colors that one request lists.
 const COLORS_PER_PAGE: usize = 1000;

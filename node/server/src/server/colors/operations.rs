@@ -19,7 +19,7 @@ use super::catalog::{Catalog, NotServed, color_name, metadata_failure, place};
 use super::creation::Creator;
 use super::deletion::Deleter;
 use crate::error::is_transient;
-use crate::server::fence::Fence;
+use crate::server::clients::fence::Fence;
 use crate::server::mode::Mode;
 use crate::server::position::PositionHolder;
 

@@ -13,8 +13,8 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 
 use super::catalog::metadata_failure;
+use crate::server::clients::fence::Fence;
 use crate::server::driver::Driver;
-use crate::server::fence::Fence;
 use crate::server::mode::Mode;
 
 /// The settings of those of a shard's colors that have any; empty without a shard.

@@ -26,7 +26,7 @@ use super::finder::Query;
 use super::labels::check_change;
 use super::operations::failure;
 use super::settings::SettingsKeeper;
-use crate::server::fence::Fence;
+use crate::server::clients::fence::Fence;
 
 /// How long a lookup waits for an unfinished change. After that, the partitions that exist are served.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);

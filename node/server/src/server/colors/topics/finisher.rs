@@ -18,12 +18,12 @@ use tokio::time::timeout;
 
 use super::names::Names;
 use crate::logging;
+use crate::server::clients::fence::Fence;
 use crate::server::colors::catalog::{Catalog, color_name};
 use crate::server::colors::creation::Creator;
 use crate::server::colors::deletion::Deleter;
 use crate::server::colors::operations::failure;
 use crate::server::colors::settings::SettingsKeeper;
-use crate::server::fence::Fence;
 
 /// The most topics that are finished at once.
 const LANES: usize = 32;

@@ -16,7 +16,7 @@ use crate::access::audit::Outcome;
 use crate::access::caller::{Action, Caller};
 use crate::access::secret::fingerprint;
 use crate::engine::Engine;
-use crate::server::requests::Client;
+use crate::server::clients::requests::Client;
 
 /// How long a requested session counts towards its principal's limit before it exists.
 const OPENING_TIME: Duration = Duration::from_secs(10);

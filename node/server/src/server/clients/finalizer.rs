@@ -11,10 +11,10 @@ use flexlog_tree_config::topology::Topology;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::colors::catalog::Catalog;
-use super::colors::operations::failure;
-use super::mode::Mode;
 use crate::logging;
+use crate::server::colors::catalog::Catalog;
+use crate::server::colors::operations::failure;
+use crate::server::mode::Mode;
 
 /// Timeout for asking a process about its program. It must fit a client's request timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -56,7 +56,7 @@ pub(crate) fn processes(tree: &Tree, standbys: Option<&BTreeMap<String, Vec<Stri
     let mut processes = BTreeMap::new();
     for record in &tree.positions {
         processes.insert(record.address.clone(), record.name.clone());
-        processes.insert(super::address_of(record).to_owned(), record.name.clone());
+        processes.insert(crate::server::address_of(record).to_owned(), record.name.clone());
         let standbys = record.standbys().or_else(|| standbys.get(&record.name).cloned());
         for (number, address) in (1..).zip(standbys.unwrap_or_default()) {
             processes.insert(address, Topology::standby_name(&record.name, number));

@@ -22,19 +22,19 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
 use super::access::{ClientAuth, Origin, Rights};
-use super::colors::catalog::{Catalog, NotServed};
-use super::colors::creation::Creator;
-use super::colors::deletion::Deleter;
-use super::colors::labels::{answer_labels, check_change};
-use super::colors::settings::SettingsKeeper;
 use super::control::ControlHandler;
-use super::driver::Driver;
 use super::fence::{ConnectionFences, Fence};
-use super::mode::Mode;
 use super::outbox::Outbox;
-use super::position::PositionHolder;
-use super::status::StatusReporter;
 use crate::auxiliary::Auxiliary;
+use crate::server::colors::catalog::{Catalog, NotServed};
+use crate::server::colors::creation::Creator;
+use crate::server::colors::deletion::Deleter;
+use crate::server::colors::labels::{answer_labels, check_change};
+use crate::server::colors::settings::SettingsKeeper;
+use crate::server::driver::Driver;
+use crate::server::mode::Mode;
+use crate::server::position::PositionHolder;
+use crate::server::status::StatusReporter;
 
 /// The most metadata requests that one client may have in flight.
 const MAX_METADATA_REQUESTS: usize = 64;

@@ -7,7 +7,7 @@ use flexlog_engine::jobs::JobRequest;
 use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::{Color, SeqNum};
 
-use super::driver::Driver;
+use crate::server::driver::Driver;
 
 /// The number of this shard's first record whose time is in the second `unix_secs` or later, or else the color's tail.
 pub(crate) async fn since(driver: &Driver, color: Color, unix_secs: u64) -> Result<SeqNum, Failure> {

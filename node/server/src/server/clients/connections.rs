@@ -19,20 +19,20 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::Server;
 use super::access::Origin;
 use super::fence::known_revision;
-use super::handover::Handoff;
-use super::mode::Mode;
 use super::outbox::{KEPT_MESSAGES, Outbox};
 use super::relay::Relays;
 use super::requests::Client;
-use super::siblings::Siblings;
-use super::throttle::Throttle;
 use crate::access::caller::Credential;
 use crate::admission::{self, Ticket};
 use crate::engine::Engine;
 use crate::logging;
+use crate::server::Server;
+use crate::server::handover::Handoff;
+use crate::server::mode::Mode;
+use crate::server::siblings::Siblings;
+use crate::server::throttle::Throttle;
 use crate::transport::{Incoming, Listener};
 
 /// Timeout for a handshake.

@@ -24,7 +24,7 @@ use crate::access::caller::{Action, Caller};
 use crate::access::lanes::Verdict;
 use crate::access::refusal::Refusal;
 use crate::access::requirement::Requirement;
-use crate::server::requests::{Client, Dispatcher};
+use crate::server::clients::requests::{Client, Dispatcher};
 
 /// The most characters of a requested name that go into the audit log and into messages.
 const MAX_NAME_CHARS: usize = 257;

@@ -17,7 +17,7 @@ use crate::access::buckets::{Cost, Demand, Kind};
 use crate::access::caller::{Action, Caller};
 use crate::access::tag_shares::TagShares;
 use crate::engine::Engine;
-use crate::server::requests::Client;
+use crate::server::clients::requests::Client;
 
 /// The most colors that the warning about tag slots names, and how long it waits for their names.
 const MAX_NAMED: usize = 3;

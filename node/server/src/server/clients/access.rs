@@ -31,13 +31,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 use self::delayed::DelayedRequests;
 use self::quota::TagQuota;
 use self::sessions::Sessions;
-use super::NodeConnector;
-use super::colors::catalog::Catalog;
-use super::colors::finder::Query;
 use super::connections::Connections;
-use super::decisions::Decisions;
-use super::driver::{Driver, ticks};
-use super::mode::Mode;
 use super::requests::{Client, Dispatcher};
 use crate::access::audit::{AuditKey, Outcome, Requester};
 use crate::access::buckets::Cost;
@@ -45,6 +39,12 @@ use crate::access::caller::{Action, Caller, Credential};
 use crate::access::refusal::Refusal;
 use crate::access::tally::{Counted, Tally};
 use crate::access::{Access, secret, unix_now};
+use crate::server::NodeConnector;
+use crate::server::colors::catalog::Catalog;
+use crate::server::colors::finder::Query;
+use crate::server::decisions::Decisions;
+use crate::server::driver::{Driver, ticks};
+use crate::server::mode::Mode;
 
 /// Interval between checks of connections for expired tokens.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);

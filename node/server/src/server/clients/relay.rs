@@ -18,10 +18,10 @@ use flexlog_protocol::{Color, ShardId};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::colors::catalog::{Catalog, NotServed};
-use super::mode::Mode;
 use super::requests::Client;
-use super::siblings::{Siblings, thread_name};
+use crate::server::colors::catalog::{Catalog, NotServed};
+use crate::server::mode::Mode;
+use crate::server::siblings::{Siblings, thread_name};
 
 /// The relays of one connection. They close when this is dropped.
 pub(crate) struct Relays<'a> {

@@ -15,8 +15,8 @@ use flexlog_tree_config::operations::OperationError;
 use flexlog_tree_config::{CommitError, Key, Kind, Metadata, Page, ReadError, Revision, Transaction, Versioned, Watch};
 use parking_lot::Mutex;
 
-use super::colors::catalog::Catalog;
-use super::mode::Mode;
+use crate::server::colors::catalog::Catalog;
+use crate::server::mode::Mode;
 
 /// The most written records, and unconfirmed requests, that a connection remembers. Forgetting one costs a round trip.
 const MAX_WRITTEN: usize = 32;
@@ -26,7 +26,7 @@ const CHANGED: &str = "another request has changed the same metadata meanwhile: 
 /// A revision that the metadata has reached. It needs no other process.
 pub(crate) async fn known_revision(catalog: &Catalog, mode: &Mode) -> Revision {
     if mode.is_single_process() {
-        return super::revision(catalog.metadata()).await.unwrap_or_default();
+        return crate::server::revision(catalog.metadata()).await.unwrap_or_default();
     }
     *catalog.applied().borrow()
 }

@@ -19,21 +19,21 @@ use flexlog_tree_config::level::LEVEL;
 use flexlog_tree_config::nodes::{NodeState, Settings};
 use flexlog_tree_config::{Metadata, operations};
 
-use super::colors::catalog::{Catalog, color_name};
-use super::colors::operations::{Transfers, failure, renew, reply};
-use super::colors::settings::SettingsKeeper;
-use super::colors::topics::Topics;
-use super::decisions::pending_page;
-use super::driver::Driver;
 use super::fence::Fence;
 use super::finalizer::finalize;
-use super::jobs::orphans::OrphanFinder;
-use super::jobs::rebalancer::Rebalancer;
-use super::lost_shards::give_up;
-use super::mode::Mode;
-use super::monitor::Monitor;
-use super::position::{PositionHolder, witness};
-use super::reconcile::Roster;
+use crate::server::colors::catalog::{Catalog, color_name};
+use crate::server::colors::operations::{Transfers, failure, renew, reply};
+use crate::server::colors::settings::SettingsKeeper;
+use crate::server::colors::topics::Topics;
+use crate::server::decisions::pending_page;
+use crate::server::driver::Driver;
+use crate::server::jobs::orphans::OrphanFinder;
+use crate::server::jobs::rebalancer::Rebalancer;
+use crate::server::lost_shards::give_up;
+use crate::server::mode::Mode;
+use crate::server::monitor::Monitor;
+use crate::server::position::{PositionHolder, witness};
+use crate::server::reconcile::Roster;
 
 /// The operations that concern a node rather than one of its servers.
 #[async_trait(?Send)]

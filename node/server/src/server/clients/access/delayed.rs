@@ -19,7 +19,7 @@ use super::backlog::Backlog;
 use crate::access::audit::{AuditKey, Outcome};
 use crate::access::buckets::Cost;
 use crate::access::lanes::Lanes;
-use crate::server::requests::Client;
+use crate::server::clients::requests::Client;
 
 /// Minimum interval between notices that tell a client why its appends are delayed.
 const NOTICE_EVERY: Duration = Duration::from_millis(500);

@@ -14,8 +14,8 @@ use super::Rights;
 use crate::access::audit::Outcome;
 use crate::access::caller::Action;
 use crate::access::refusal::Refusal;
-use crate::server::fence::Fence;
-use crate::server::requests::{Client, MetadataRequest, MetadataRequests};
+use crate::server::clients::fence::Fence;
+use crate::server::clients::requests::{Client, MetadataRequest, MetadataRequests};
 
 /// Keeps the shards' locations and what the metrics also show. Paths and warnings are only for admins.
 fn redact(status: &mut Status) {

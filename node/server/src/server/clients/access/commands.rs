@@ -19,9 +19,9 @@ use crate::access::caller::Action;
 use crate::access::command::{CallerInfo, Command, Prepared};
 use crate::access::{secret, unix_now};
 use crate::error::is_transient;
+use crate::server::clients::fence::Fence;
+use crate::server::clients::requests::Client;
 use crate::server::colors::operations::reply;
-use crate::server::fence::Fence;
-use crate::server::requests::Client;
 
 /// How long [`Command::Await`] waits for the policy version.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(2);
