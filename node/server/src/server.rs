@@ -11,23 +11,17 @@
 //! in these modules, each such server counts as a process.
 
 mod clients;
+mod cluster;
 mod colors;
-mod decisions;
-mod dialer;
 mod driver;
-mod follow;
-mod handover;
 mod jobs;
 mod lifecycle;
 mod lost_shards;
 mod mode;
 mod monitor;
-mod peers;
-mod piggyback;
 mod polling;
 mod position;
 mod reconcile;
-mod siblings;
 mod status;
 mod throttle;
 mod views;
@@ -58,6 +52,16 @@ pub(crate) use self::clients::control::NodeControl;
 #[cfg(feature = "raft")]
 pub(crate) use self::clients::finalizer::processes;
 use self::clients::requests::{Dispatcher, MetadataRequests};
+use self::cluster::decisions::Decisions;
+#[cfg(feature = "raft")]
+pub(crate) use self::cluster::dialer::Dialer;
+use self::cluster::follow::Follower;
+pub(crate) use self::cluster::follow::{address_of, revision};
+pub(crate) use self::cluster::handover::Directory;
+use self::cluster::peers::LinkEvents;
+#[cfg(feature = "raft")]
+pub(crate) use self::cluster::peers::Peers;
+pub(crate) use self::cluster::siblings::Siblings;
 use self::colors::catalog::Catalog;
 use self::colors::creation::Creator;
 use self::colors::deletion::Deleter;
@@ -69,13 +73,7 @@ pub(crate) use self::colors::operations::{failure, reply};
 use self::colors::settings::SettingsKeeper;
 pub(crate) use self::colors::settings::settings_of;
 use self::colors::topics::Topics;
-use self::decisions::Decisions;
-#[cfg(feature = "raft")]
-pub(crate) use self::dialer::Dialer;
 use self::driver::Driver;
-use self::follow::Follower;
-pub(crate) use self::follow::{address_of, revision};
-pub(crate) use self::handover::Directory;
 use self::jobs::orphans::OrphanFinder;
 #[cfg(feature = "raft")]
 pub(crate) use self::jobs::orphans::is_unneeded;
@@ -86,12 +84,8 @@ pub(crate) use self::jobs::{holds, retention_file};
 use self::lifecycle::{Lifecycle, State};
 pub(crate) use self::mode::Mode;
 use self::monitor::Monitor;
-use self::peers::LinkEvents;
-#[cfg(feature = "raft")]
-pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
-pub(crate) use self::siblings::Siblings;
 use self::status::StatusReporter;
 pub(crate) use self::throttle::Throttle;
 use crate::access::Access;

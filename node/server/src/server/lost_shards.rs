@@ -14,9 +14,9 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::clients::fence::Fence;
+use super::cluster::dialer::Dialer;
 use super::colors::catalog::Catalog;
 use super::colors::operations::failure;
-use super::dialer::Dialer;
 use super::driver::Driver;
 use super::mode::Mode;
 use crate::logging;

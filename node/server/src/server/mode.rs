@@ -9,10 +9,10 @@ use flexlog_protocol::{ReplicaId, ShardId};
 use flexlog_tree_config::operations::Tree;
 
 use super::clients::control::NodeControl;
-use super::dialer::Dialer;
-use super::handover::Directory;
-use super::peers::Peers;
-use super::siblings::Siblings;
+use super::cluster::dialer::Dialer;
+use super::cluster::handover::Directory;
+use super::cluster::peers::Peers;
+use super::cluster::siblings::Siblings;
 use crate::links::Links;
 use crate::metadata_host::MetadataHost;
 use crate::options::FIRST_SHARD;

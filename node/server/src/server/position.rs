@@ -30,8 +30,8 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::address_of;
+use super::cluster::dialer::DIAL_TIMEOUT;
 use super::colors::catalog::Catalog;
-use super::dialer::DIAL_TIMEOUT;
 use super::driver::{Driver, PositionEvents};
 use super::jobs::rebalancer::Rebalancer;
 use super::lifecycle::{Lifecycle, State};

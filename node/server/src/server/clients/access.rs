@@ -40,9 +40,9 @@ use crate::access::refusal::Refusal;
 use crate::access::tally::{Counted, Tally};
 use crate::access::{Access, secret, unix_now};
 use crate::server::NodeConnector;
+use crate::server::cluster::decisions::Decisions;
 use crate::server::colors::catalog::Catalog;
 use crate::server::colors::finder::Query;
-use crate::server::decisions::Decisions;
 use crate::server::driver::{Driver, ticks};
 use crate::server::mode::Mode;
 

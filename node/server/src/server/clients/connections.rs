@@ -29,9 +29,9 @@ use crate::admission::{self, Ticket};
 use crate::engine::Engine;
 use crate::logging;
 use crate::server::Server;
-use crate::server::handover::Handoff;
+use crate::server::cluster::handover::Handoff;
+use crate::server::cluster::siblings::Siblings;
 use crate::server::mode::Mode;
-use crate::server::siblings::Siblings;
 use crate::server::throttle::Throttle;
 use crate::transport::{Incoming, Listener};
 

@@ -21,11 +21,11 @@ use flexlog_tree_config::{Metadata, operations};
 
 use super::fence::Fence;
 use super::finalizer::finalize;
+use crate::server::cluster::decisions::pending_page;
 use crate::server::colors::catalog::{Catalog, color_name};
 use crate::server::colors::operations::{Transfers, failure, renew, reply};
 use crate::server::colors::settings::SettingsKeeper;
 use crate::server::colors::topics::Topics;
-use crate::server::decisions::pending_page;
 use crate::server::driver::Driver;
 use crate::server::jobs::orphans::OrphanFinder;
 use crate::server::jobs::rebalancer::Rebalancer;

@@ -19,9 +19,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::requests::Client;
+use crate::server::cluster::siblings::{Siblings, thread_name};
 use crate::server::colors::catalog::{Catalog, NotServed};
 use crate::server::mode::Mode;
-use crate::server::siblings::{Siblings, thread_name};
 
 /// The relays of one connection. They close when this is dropped.
 pub(crate) struct Relays<'a> {

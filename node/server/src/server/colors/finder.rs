@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 
 use super::predecessor::ask_tail_at;
 use crate::mirror::{LATE_AFTER, Mirror};
-use crate::server::dialer::{DIAL_TIMEOUT, Dialer};
+use crate::server::cluster::dialer::{DIAL_TIMEOUT, Dialer};
 
 /// Delay of an answer that no shard has confirmed. This process may be the one that is cut off, and clients ask two
 /// other nodes in this time.

@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 
 use super::catalog::Catalog;
-use crate::server::dialer::Dialer;
+use crate::server::cluster::dialer::Dialer;
 use crate::server::mode::Mode;
 
 /// The result of a probe is reused for this multiple of its duration, so that creations spend little time on probes,

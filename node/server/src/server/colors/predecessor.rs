@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::batcher::Batcher;
 use super::catalog::{Catalog, metadata_failure};
-use crate::server::dialer::{DIAL_TIMEOUT, Dialer};
+use crate::server::cluster::dialer::{DIAL_TIMEOUT, Dialer};
 use crate::server::mode::Mode;
 
 /// The most requests whose colors a shard is asked about at once.

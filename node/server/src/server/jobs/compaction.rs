@@ -32,8 +32,8 @@ use self::access::{CompactedLog, Logs};
 pub(crate) use self::file::ProgressFile;
 use self::lane::Lane;
 use super::SharedHost;
+use crate::server::cluster::follow::revision;
 use crate::server::driver::ticks;
-use crate::server::follow::revision;
 
 const PLAN_EVERY: Duration = Duration::from_secs(1);
 /// A plan pauses after this many colors, so that its share of the processor does not grow with them.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::{PositionHolder, witness};
 use crate::links::Peer;
 use crate::logging;
-use crate::server::dialer::DIAL_TIMEOUT;
+use crate::server::cluster::dialer::DIAL_TIMEOUT;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 

@@ -9,8 +9,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
+use crate::server::cluster::dialer::Dialer;
 use crate::server::colors::catalog::Catalog;
-use crate::server::dialer::Dialer;
 use crate::server::mode::Mode;
 
 /// How long a witness waits for the holder. The standby waits twice as long for the witness.

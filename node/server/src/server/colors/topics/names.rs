@@ -8,9 +8,9 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use crate::mirror::LATE_AFTER;
+use crate::server::cluster::follow::revision;
 use crate::server::colors::catalog::Catalog;
 use crate::server::colors::operations::failure;
-use crate::server::follow::revision;
 
 pub(super) struct Names(pub(super) Rc<Catalog>);
 

@@ -16,17 +16,17 @@ use flexlog_tree_config::record::{PositionRecord, ShardRecord};
 use flexlog_tree_config::{Event, Key, Kind, Metadata, ReadError, Revision, Value};
 use tokio::time::sleep;
 
-use super::colors::catalog::Catalog;
-use super::colors::deletion::Deleter;
-use super::colors::settings::{SettingsKeeper, settings_of};
-use super::driver::Driver;
-use super::jobs::rebalancer::Rebalancer;
-use super::mode::Mode;
 use super::peers::Peers;
-use super::position::PositionHolder;
-use super::throttle::Throttle;
 use crate::links::{Links, Peer};
 use crate::logging;
+use crate::server::colors::catalog::Catalog;
+use crate::server::colors::deletion::Deleter;
+use crate::server::colors::settings::{SettingsKeeper, settings_of};
+use crate::server::driver::Driver;
+use crate::server::jobs::rebalancer::Rebalancer;
+use crate::server::mode::Mode;
+use crate::server::position::PositionHolder;
+use crate::server::throttle::Throttle;
 
 /// Delay before a watch that ended is restarted.
 const RETRY_AFTER: Duration = Duration::from_millis(200);

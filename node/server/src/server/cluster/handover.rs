@@ -11,12 +11,12 @@ use flexlog_protocol::net::{Accepted, ClientConnection, NodeConnection, in_proce
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::clients::access::Origin;
-use super::clients::connections::HANDSHAKE_TIMEOUT;
 use crate::access::Access;
 use crate::access::caller::Credential;
 use crate::admission::Ticket;
 use crate::links::LinkConnection;
+use crate::server::clients::access::Origin;
+use crate::server::clients::connections::HANDSHAKE_TIMEOUT;
 
 /// The capacity of a thread's queue; further senders wait.
 const BACKLOG: usize = 64;

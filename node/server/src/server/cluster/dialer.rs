@@ -10,8 +10,8 @@ use flexlog_protocol::net::{ClientConnection, ConnectError};
 use flexlog_tree_config::record::ReplicaRecord;
 use tokio::time::timeout;
 
-use super::hello;
 use crate::access::secret::NodeKey;
+use crate::server::hello;
 use crate::transport::{NodeDialer, Transport};
 
 /// Timeout for probing another process.

@@ -20,11 +20,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
-use super::clients::access::Origin;
 use super::handover::{Directory, Handoff};
-use super::hello;
 use super::peers::Peers;
 use crate::links::{Dial, Links, Peer};
+use crate::server::clients::access::Origin;
+use crate::server::hello;
 use crate::stores::Stores;
 
 /// Timeout for collecting the other threads' statuses.

@@ -12,14 +12,14 @@ use flexlog_tree_config::Revision;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
-use super::colors::catalog::Catalog;
-use super::driver::Driver;
-use super::mode::Mode;
 use super::piggyback::{MAX_DELAY_MICROS, Piggyback, precedes_commit};
-use super::position::PositionHolder;
 use crate::engine::Engine;
 use crate::links::{Event, Links, Peer};
 use crate::logging;
+use crate::server::colors::catalog::Catalog;
+use crate::server::driver::Driver;
+use crate::server::mode::Mode;
+use crate::server::position::PositionHolder;
 
 /// The capacity that a peer's message buffer keeps between runs of the engine.
 const KEEP_MESSAGES: usize = 4096;

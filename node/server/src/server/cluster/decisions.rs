@@ -16,14 +16,14 @@ use flexlog_tree_config::operations;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::Identity;
-use super::clients::access::Origin;
-use super::colors::catalog::Catalog;
 use super::dialer::DIAL_TIMEOUT;
-use super::mode::Mode;
 use crate::access::Access;
 use crate::access::caller::Credential;
 use crate::engine::Engine;
+use crate::server::Identity;
+use crate::server::clients::access::Origin;
+use crate::server::colors::catalog::Catalog;
+use crate::server::mode::Mode;
 
 /// Timeout for one member to answer a batch of requests. After a failover it answers when the new leader serves.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
