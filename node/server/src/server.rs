@@ -16,15 +16,12 @@ mod colors;
 mod driver;
 mod jobs;
 mod lifecycle;
-mod lost_shards;
 mod mode;
 mod monitor;
 mod polling;
 mod position;
-mod reconcile;
 mod status;
 mod throttle;
-mod views;
 
 use std::cell::Cell;
 use std::rc::{Rc, Weak};

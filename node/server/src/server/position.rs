@@ -8,7 +8,10 @@
 //! it answers heartbeats as a non-holder, so that a standby takes over; if none does, it claims the position again. The
 //! shard therefore gets a leader as soon as the cause is repaired.
 
+pub(crate) mod lost_shards;
 mod parent;
+pub(crate) mod reconcile;
+pub(crate) mod views;
 pub(crate) mod witness;
 
 use std::cell::{Cell, RefCell};
@@ -29,17 +32,17 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::lost_shards::MissingShards;
+use self::reconcile::{Roster, note_served, note_served_without};
+use self::views::ViewChanges;
 use super::address_of;
 use super::cluster::dialer::DIAL_TIMEOUT;
 use super::colors::catalog::Catalog;
 use super::driver::{Driver, PositionEvents};
 use super::jobs::rebalancer::Rebalancer;
 use super::lifecycle::{Lifecycle, State};
-use super::lost_shards::MissingShards;
 use super::mode::Mode;
-use super::reconcile::{Roster, note_served, note_served_without};
 use super::throttle::Throttle;
-use super::views::ViewChanges;
 use crate::engine::Engine;
 use crate::error::is_transient;
 use crate::links::Peer;

@@ -29,11 +29,11 @@ use crate::server::colors::topics::Topics;
 use crate::server::driver::Driver;
 use crate::server::jobs::orphans::OrphanFinder;
 use crate::server::jobs::rebalancer::Rebalancer;
-use crate::server::lost_shards::give_up;
 use crate::server::mode::Mode;
 use crate::server::monitor::Monitor;
+use crate::server::position::lost_shards::give_up;
+use crate::server::position::reconcile::Roster;
 use crate::server::position::{PositionHolder, witness};
-use crate::server::reconcile::Roster;
 
 /// The operations that concern a node rather than one of its servers.
 #[async_trait(?Send)]

@@ -13,13 +13,13 @@ use futures::future::join_all;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::clients::fence::Fence;
-use super::cluster::dialer::Dialer;
-use super::colors::catalog::Catalog;
-use super::colors::operations::failure;
-use super::driver::Driver;
-use super::mode::Mode;
 use crate::logging;
+use crate::server::clients::fence::Fence;
+use crate::server::cluster::dialer::Dialer;
+use crate::server::colors::catalog::Catalog;
+use crate::server::colors::operations::failure;
+use crate::server::driver::Driver;
+use crate::server::mode::Mode;
 
 /// Delay before a metadata read is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(200);

@@ -13,12 +13,12 @@ use flexlog_tree_config::record::ShardRecord;
 use flexlog_tree_config::{CommitError, Value};
 use tokio::time::{Instant, timeout};
 
-use super::colors::catalog::Catalog;
-use super::driver::Driver;
-use super::mode::Mode;
-use super::revision;
 use crate::engine::Engine;
 use crate::logging;
+use crate::server::colors::catalog::Catalog;
+use crate::server::driver::Driver;
+use crate::server::mode::Mode;
+use crate::server::revision;
 
 /// Delay before a view change or a probe of the metadata is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);

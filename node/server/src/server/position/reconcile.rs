@@ -9,12 +9,12 @@ use flexlog_protocol::{Incarnation, ReplicaId, ShardId};
 use flexlog_sequencer::ShardLeader;
 use flexlog_tree_config::operations;
 
-use super::colors::catalog::Catalog;
-use super::driver::Driver;
-use super::mode::Mode;
-use super::position::Claim;
 use crate::links::Peer;
 use crate::logging;
+use crate::server::colors::catalog::Catalog;
+use crate::server::driver::Driver;
+use crate::server::mode::Mode;
+use crate::server::position::Claim;
 
 /// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
