@@ -42,7 +42,7 @@ use super::driver::{Driver, PositionEvents};
 use super::jobs::rebalancer::Rebalancer;
 use super::lifecycle::{Lifecycle, State};
 use super::mode::Mode;
-use super::throttle::Throttle;
+use super::reports::throttle::Throttle;
 use crate::engine::Engine;
 use crate::error::is_transient;
 use crate::links::Peer;

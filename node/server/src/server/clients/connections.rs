@@ -32,7 +32,7 @@ use crate::server::Server;
 use crate::server::cluster::handover::Handoff;
 use crate::server::cluster::siblings::Siblings;
 use crate::server::mode::Mode;
-use crate::server::throttle::Throttle;
+use crate::server::reports::throttle::Throttle;
 use crate::transport::{Incoming, Listener};
 
 /// Timeout for a handshake.

@@ -30,10 +30,10 @@ use crate::server::driver::Driver;
 use crate::server::jobs::orphans::OrphanFinder;
 use crate::server::jobs::rebalancer::Rebalancer;
 use crate::server::mode::Mode;
-use crate::server::monitor::Monitor;
 use crate::server::position::lost_shards::give_up;
 use crate::server::position::reconcile::Roster;
 use crate::server::position::{PositionHolder, witness};
+use crate::server::reports::monitor::Monitor;
 
 /// The operations that concern a node rather than one of its servers.
 #[async_trait(?Send)]

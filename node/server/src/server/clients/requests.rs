@@ -34,7 +34,7 @@ use crate::server::colors::settings::SettingsKeeper;
 use crate::server::driver::Driver;
 use crate::server::mode::Mode;
 use crate::server::position::PositionHolder;
-use crate::server::status::StatusReporter;
+use crate::server::reports::status::StatusReporter;
 
 /// The most metadata requests that one client may have in flight.
 const MAX_METADATA_REQUESTS: usize = 64;

@@ -26,7 +26,7 @@ use crate::server::driver::Driver;
 use crate::server::jobs::rebalancer::Rebalancer;
 use crate::server::mode::Mode;
 use crate::server::position::PositionHolder;
-use crate::server::throttle::Throttle;
+use crate::server::reports::throttle::Throttle;
 
 /// Delay before a watch that ended is restarted.
 const RETRY_AFTER: Duration = Duration::from_millis(200);

@@ -9,15 +9,15 @@ use flexlog_tree_config::operations::{self, OperationError, Reservation, Tree};
 use flexlog_tree_config::record::{ClusterRecord, PositionRecord, ReplicaRecord, ShardRecord};
 use tokio::time::timeout;
 
-use super::Identity;
-use super::clients::access::Rights;
-use super::clients::connections::Connections;
-use super::colors::catalog::Catalog;
-use super::driver::Driver;
-use super::jobs::orphans::OrphanFinder;
-use super::mode::Mode;
 use super::monitor::Monitor;
-use super::position::PositionHolder;
+use crate::server::Identity;
+use crate::server::clients::access::Rights;
+use crate::server::clients::connections::Connections;
+use crate::server::colors::catalog::Catalog;
+use crate::server::driver::Driver;
+use crate::server::jobs::orphans::OrphanFinder;
+use crate::server::mode::Mode;
+use crate::server::position::PositionHolder;
 
 /// Timeout for reading the metadata. The status must be available even while the metadata is unreachable.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
@@ -125,7 +125,8 @@ impl StatusReporter {
         };
         let tag_warning = self.rights.tag_warning().await;
         let acts_for_shard = self.mode.trimmed_shard(&self.catalog.tree()).is_some();
-        let kafka_warnings = acts_for_shard.then(|| super::holds::warnings(&self.monitor.report().holds.lock()));
+        let kafka_warnings =
+            acts_for_shard.then(|| crate::server::holds::warnings(&self.monitor.report().holds.lock()));
         let engine = self.driver.engine();
         let transfers = cluster.as_ref().map(|it| it.transfers()).unwrap_or_default();
         let reservations = cluster.as_ref().map(|it| it.reservations()).unwrap_or_default();

@@ -15,13 +15,6 @@ use flexlog_tree_config::topology::Topology;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::Identity;
-use super::clients::connections::Connections;
-use super::colors::catalog::Catalog;
-use super::driver::{Driver, ticks};
-use super::lifecycle::Lifecycle;
-use super::mode::Mode;
-use super::position::PositionHolder;
 use super::throttle::Throttle;
 use crate::engine::{Engine, Member};
 use crate::logging;
@@ -29,6 +22,13 @@ use crate::metrics::{
     Finding, Forecast, Link, Monitoring, Phase, PositionState, Report, ShardState, Snapshot, Stalls, VitalsMeter, Wait,
     findings,
 };
+use crate::server::Identity;
+use crate::server::clients::connections::Connections;
+use crate::server::colors::catalog::Catalog;
+use crate::server::driver::{Driver, ticks};
+use crate::server::lifecycle::Lifecycle;
+use crate::server::mode::Mode;
+use crate::server::position::PositionHolder;
 
 /// Interval between snapshots.
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
