@@ -17,7 +17,6 @@ mod driver;
 mod jobs;
 mod lifecycle;
 mod mode;
-mod polling;
 mod position;
 mod reports;
 

@@ -1,5 +1,7 @@
 //! Owns the engine, and runs it when a timer expires or another thread has finished work for it.
 
+pub(crate) mod polling;
+
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
@@ -17,7 +19,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Interval, MissedTickBehavior};
 
-use super::polling::BusyPoll;
+use self::polling::BusyPoll;
 use crate::engine::{Engine, Event, SlowRead, StoreAt};
 use crate::logging;
 
