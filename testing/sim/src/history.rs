@@ -344,12 +344,14 @@ impl History {
         self.sent.entry(token).and_modify(|sent| sent.is_given_up = true);
     }
 
-    /// Whether a member may be unable to verify a retry: it has restarted, and some of the numbered records are gone.
+    /// Whether a member may be unable to verify a retry: some of the numbered records are gone, and it has restarted or
+    /// knows the append only from a copy.
     pub(crate) fn is_unverifiable(&self, member: usize, token: Token) -> bool {
         let Some((first, append)) = self.tokens.get(&token).zip(self.appends.get(&token)) else { return false };
         let (shard, color) = (shard_of(token.shard), append.color());
         let is_gone = |number| self.is_dropped(shard, color) || self.may_lack(shard, color, number);
-        self.sent.get(&token).is_some_and(|sent| self.started.get(&member) > Some(&sent.event))
+        let has_restarted = self.sent.get(&token).is_some_and(|sent| self.started.get(&member) > Some(&sent.event));
+        (has_restarted || !self.ledgers[member].has_ever_staged(token))
             && numbers(*first, append.count()).any(is_gone)
     }
 

@@ -96,7 +96,7 @@ fn draw_settings(chooser: &mut Chooser, color: Color) -> ColorSettings {
     policy.min_lag = Duration::from_millis(chooser.pick(&[0, 0, 300]));
     policy.delete_retention = Duration::from_millis(chooser.pick(&[0, 500]));
     let [max_age_secs, max_bytes, key_lifetime] =
-        [[0, 0, 1, 2], [0, 0, 600, 2000], [0, 1, 1, 2]].map(|values| NonZeroU64::new(chooser.pick(&values)));
+        [[0, 0, 1, 4], [0, 400, 800, 2000], [0, 1, 2, 3]].map(|values| NonZeroU64::new(chooser.pick(&values)));
     // The simulated cleaner reads one shard.
     let policy = (!color.is_wide() && chooser.one_in(2)).then(|| policy.to_string().into());
     ColorSettings { bounds: api::Retention { max_age_secs, max_bytes }, key_lifetime, policy }

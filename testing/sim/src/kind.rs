@@ -177,6 +177,14 @@ impl Kind {
         let is_patient = !is_serve && of("raised timeout").one_in(5);
         let clones = needs_clones || is_plain && of("clones").one_in(3);
 
+        let jobs = needs(Bug::needs_jobs) || config.jobs || is_plain && of("jobs").one_in(3);
+        let mut load = Load::draw(of("load"));
+        // Jobs have most to do where users trim nothing and few tags pin records.
+        let is_left_to_jobs = jobs && (config.bug.is_some() || of("load of jobs").one_in(2));
+        if is_left_to_jobs {
+            load = Load { tagged: 16, trims: 1000, patience: 8, ..load };
+        }
+
         let faults = draw_faults(of("faults"), config);
         Self {
             fast_path,
@@ -190,9 +198,9 @@ impl Kind {
             is_serve,
             tiny_limits: config.bug.is_none() && of("tiny limits").one_in(2),
             keeps_window: transfers || !is_free,
-            load: Load::draw(of("load")),
+            load,
             eagerness: of("eagerness").pick(&[0, 1, 2, 2, 3, 3, 3, 3]),
-            time_weight: of("time").pick(&[1, 3, 6]),
+            time_weight: if is_left_to_jobs { 6 } else { of("time").pick(&[1, 3, 6]) },
             aimed_percent: of("aimed").pick(&[0, 3, 6, 10]),
             outages: of("outages").pick(&[1, 1, 3]),
             clones,
@@ -212,11 +220,11 @@ impl Kind {
             },
             numbers_per_epoch: if has_short_epochs { of("epochs").pick(&[20, 60]) } else { SeqNum::MAX_COUNT },
             colors: of("colors").between(1, 4),
-            payload: of("payload").pick(&payloads),
+            payload: if is_left_to_jobs { payloads[0] } else { of("payload").pick(&payloads) },
             conditions: if needs(Bug::needs_conditions) { 3 } else { of("conditions").pick(&[0, 1, 2, 3, 6]) },
             initiators: if needs(Bug::needs_decisions) { 2 } else { of("initiators").pick(&[0, 0, 0, 1, 2]) },
             applications: if needs(Bug::needs_applications) || clones { 2 } else { of("applications").below(3) },
-            jobs: needs(Bug::needs_jobs) || config.jobs || is_plain && of("jobs").one_in(3),
+            jobs,
             transfers,
             small_areas,
             many_files,

@@ -194,6 +194,11 @@ impl Ledger {
         self.staged.get(&token).or(self.over.get(&token))
     }
 
+    /// Whether anything was ever staged here under a token.
+    pub(crate) fn has_ever_staged(&self, token: Token) -> bool {
+        self.ever_staged.iter().any(|append| append.token() == token)
+    }
+
     /// Whether a token was durable before it was dropped and staged anew. A deposed leader may go by what it heard
     /// then.
     pub(crate) fn was_staged_durably(&self, token: Token) -> bool {

@@ -196,7 +196,7 @@ impl KeyExpiry {
     fn max_age(&self, settings: &ColorSettings, reason: Reason) -> Option<u64> {
         let of_pins = settings.policy.is_some().then_some(PRODUCER_IDLE_SECS);
         let lifetime = settings.key_lifetime.map(u64::from);
-        planted_bug!(KeysExpireEarly => let lifetime = lifetime.map(|secs| secs / 2));
+        planted_bug!(KeysExpireEarly => let lifetime = lifetime.map(|secs| secs / 4));
         match reason {
             Reason::ExpiredKey => lifetime.or(of_pins),
             Reason::IdleProducer if self.is_short => Some(PRODUCER_IDLE_SECS),

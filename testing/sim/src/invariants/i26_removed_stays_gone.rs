@@ -24,7 +24,7 @@ pub(crate) fn removes(
     let phase = history.phase(shard, color);
     let truth = history.color(color);
     for number in numbers(first, count) {
-        let is_requested = truth.removable.contains(&number) && truth.home(number) == Some(shard);
+        let is_requested = truth.removable.contains(&number) && truth.home(number).is_none_or(|home| home == shard);
         check(is_requested && matches!(phase, Phase::Open | Phase::Importing), I26, || {
             format!("shard {shard} removes {color}/{number} while it is {phase:?}; requested: {is_requested}")
         })?;

@@ -15,6 +15,7 @@ use flexlog_replica::Replica;
 use super::{Checked, Invariant, check};
 use crate::history::History;
 use crate::jobs::JobsTruth;
+use crate::ledger::numbers;
 
 const I28: Invariant = Invariant::NothingExpiresEarly;
 
@@ -179,6 +180,10 @@ pub(crate) fn removes(
     for &number in &removed {
         truth.removals.entry((color, number)).or_insert(now);
     }
-    history.color(color).removable.extend(removed);
+    // A range may span numbers that never showed a record.
+    let known = history.color(color);
+    let holes = known.holes.iter().flat_map(|&(first, end)| numbers(first, end.counter() - first.counter()));
+    removed.extend(known.voids.keys().copied().chain(holes).filter(|it| ranges.iter().any(|range| range.contains(it))));
+    known.removable.extend(removed);
     Ok(())
 }

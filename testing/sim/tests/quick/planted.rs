@@ -181,6 +181,12 @@ fn bugs_in_pages_of_tags_are_caught() {
 }
 
 #[test]
+fn jobs_that_delete_too_much_are_caught() {
+    let bugs = [Bug::RetentionIgnoresCompaction, Bug::CompactionIgnoresTags, Bug::KeysExpireEarly, Bug::ClocksLookAlike];
+    assert_eq!(bugs.map(finds), [None, None, None, None]);
+}
+
+#[test]
 fn reused_positions_are_caught() {
     assert_eq!([Bug::RecreatedFromZero, Bug::RecreatedInOlderEpoch].map(finds), [None, None]);
 }
