@@ -1,13 +1,13 @@
 //! Buffers answers to clients until the server sends them, and applies backpressure: no more records are read for a
 //! client whose outbound buffer is full.
 
-use flexlog_protocol::api::{Answer, Appended, Failure};
+use flexlog_protocol::api::{Answer, Appended};
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
-use flexlog_protocol::media::LogStore;
 use flexlog_replica::{ConnId, Input};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::{Engine, Mark, Message, OWN};
+use crate::router::Router;
+use crate::{Mark, Message};
 
 /// Outbound bytes above which a client counts as full. Half the limit, because as much again may be queued before the
 /// backpressure takes effect.
@@ -36,25 +36,12 @@ impl Answers {
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
-}
 
-impl<S: LogStore> Engine<S> {
-    /// Buffers a member's answer. After `NotReady` a client tries the next member, which may have the same address.
-    pub(crate) fn answer_from(&mut self, index: usize, to: ConnId, answer: Answer) {
-        let is_not_ready = matches!(answer, Answer::Failed { why: Failure::NotReady(_), .. });
-        if is_not_ready && to != OWN && self.members.len() > 1 && index == self.reader_of(to) {
-            self.answers.next_readers.insert(to, index + 1);
-        }
-        self.answer(to, answer);
-    }
-
-    /// Buffers an answer for a connection. Identical acknowledgements from several members are merged into one message.
-    pub(crate) fn answer(&mut self, to: ConnId, answer: Answer) {
-        if matches!(answer, Answer::Appended(_)) {
-            self.trace(Mark::Answered);
-        }
-        let pending = self.answers.pending.entry(to).or_default();
+    /// Buffers an answer for a connection. Returns false if it was merged with another member's identical one.
+    pub(crate) fn push(&mut self, to: ConnId, answer: Answer, router: &mut Router) -> bool {
+        let pending = self.pending.entry(to).or_default();
         if let Answer::Appended(new) = &answer {
+            router.trace(Mark::Answered);
             let same = |old: &Appended| {
                 old.settled == new.settled && old.view.number == new.view.number && old.runs == new.runs
             };
@@ -64,44 +51,35 @@ impl<S: LogStore> Engine<S> {
             });
             if let Some(old) = old {
                 old.members.extend_from_slice(&new.members);
-                return;
-            }
-            if let Some(member) = self.members.first().filter(|member| new.members.first() == Some(&member.id)) {
-                self.appends += new.runs.iter().map(|run| member.replica.appends_in(run)).sum::<u64>();
+                return false;
             }
         }
         pending.bytes += cost(&answer);
         pending.answers.push(answer);
         if pending.bytes > FULL_BYTES {
-            self.set_full(to, true);
+            self.set_full(to, true, router);
         }
+        true
     }
 
-    /// Takes the buffered answers, by connection. The caller sends them, then calls [`Engine::set_full`] for each
-    /// connection.
-    pub fn take_answers(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
-        let pending = &mut self.answers.pending;
+    pub(crate) fn take(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> {
+        let pending = &mut self.pending;
         if !pending.is_empty() {
             pending.shrink_to(KEPT_CLIENTS.max(4 * pending.len()));
         }
         pending.drain().map(|(to, pending)| (to, pending.answers))
     }
 
-    /// Sets whether a client's outbound buffer is full. No records are read for a full client. Call [`Engine::run`]
-    /// next.
-    pub fn set_full(&mut self, client: ConnId, is_full: bool) {
-        let full = &mut self.answers.full;
+    pub(crate) fn set_full(&mut self, client: ConnId, is_full: bool, router: &mut Router) {
+        let full = &mut self.full;
         let has_changed = if is_full { full.insert(client) } else { !full.is_empty() && full.remove(&client) };
         if has_changed {
             // An older notice that is still queued would be handled after this one, and undo it.
-            self.queue.retain(
+            router.queue.retain(
                 |message| !matches!(message, Message::Member(_, Input::Full(of) | Input::Taken(of)) if *of == client),
             );
-            for index in 0..self.members.len() {
-                let input = if is_full { Input::Full(client) } else { Input::Taken(client) };
-                // At the front, ahead of any message that would read more records.
-                self.queue.push_front(Message::Member(index, input));
-            }
+            // Ahead of any message that would read more records.
+            router.tell_members_first(|| if is_full { Input::Full(client) } else { Input::Taken(client) });
         }
     }
 }

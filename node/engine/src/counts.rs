@@ -1,7 +1,7 @@
 //! Counters for monitoring: plain numbers that the server reads and exports.
 
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::{Append, Body, Color, ReplicaId, Time};
+use flexlog_protocol::{Body, Color, ReplicaId, Time};
 use flexlog_replica::{Persist, Replica};
 use rustc_hash::FxHashMap;
 
@@ -26,37 +26,36 @@ pub struct Written {
     pub bytes: u64,
 }
 
-impl Written {
-    pub(crate) fn add(&mut self, write: &Persist, replica: &Replica, traffic: &mut Traffic) {
+#[derive(Default)]
+pub(crate) struct Counts {
+    written: Written,
+    /// What was staged for each color.
+    traffic: FxHashMap<Color, Written>,
+    /// The appends that the first member has acknowledged.
+    pub(crate) answered: u64,
+}
+
+impl Counts {
+    pub(crate) fn add(&mut self, write: &Persist, replica: &Replica) {
         match write {
             Persist::Stage(append) => {
                 let bytes = append.records().iter().map(|record| record.payload().len() as u64).sum::<u64>();
-                self.bytes += bytes;
-                traffic.add(append, bytes);
+                self.written.bytes += bytes;
+                if self.traffic.len() < MAX_COUNTED_COLORS || self.traffic.contains_key(&append.color()) {
+                    let written = self.traffic.entry(append.color()).or_default();
+                    written.appends += 1;
+                    written.records += u64::from(append.count());
+                    written.bytes += bytes;
+                }
             }
             Persist::Entry(entry) => {
                 let Body::Assign(runs) = &entry.body else { return };
                 for run in runs {
-                    self.appends += replica.appends_in(run);
-                    self.records += u64::from(run.count());
+                    self.written.appends += replica.appends_in(run);
+                    self.written.records += u64::from(run.count());
                 }
             }
             _ => {}
-        }
-    }
-}
-
-/// What was staged for each color.
-#[derive(Default)]
-pub(crate) struct Traffic(FxHashMap<Color, Written>);
-
-impl Traffic {
-    fn add(&mut self, append: &Append, bytes: u64) {
-        if self.0.len() < MAX_COUNTED_COLORS || self.0.contains_key(&append.color()) {
-            let written = self.0.entry(append.color()).or_default();
-            written.appends += 1;
-            written.records += u64::from(append.count());
-            written.bytes += bytes;
         }
     }
 }
@@ -123,12 +122,18 @@ impl<S: LogStore> Engine<S> {
     /// Totals appended since the process started.
     #[must_use]
     pub fn written(&self) -> Written {
-        self.written
+        self.counts.written
+    }
+
+    /// Number of appends that were numbered since the process started.
+    #[must_use]
+    pub fn appends(&self) -> u64 {
+        self.counts.answered
     }
 
     /// Takes what was staged for each color since the last call.
     pub fn take_traffic(&mut self) -> FxHashMap<Color, Written> {
-        std::mem::take(&mut self.traffic.0)
+        std::mem::take(&mut self.counts.traffic)
     }
 
     /// Gives each member a stopwatch, which times at most one of its memory fences per millisecond.

@@ -10,7 +10,7 @@ use crate::{Engine, OWN};
 impl<S: LogStore> Engine<S> {
     /// Ends the reads and subscriptions of a deleted color. Call [`Engine::run`] next.
     pub fn color_deleted(&mut self, color: Color) {
-        self.broadcast(|| Input::ColorDeleted(color));
+        self.router.tell_members(|| Input::ColorDeleted(color));
     }
 
     /// A count that rises whenever a member may have forgotten a color. A copy of the metadata from before then

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use flexlog_protocol::{Append, Color};
+use flexlog_protocol::transfer::Command;
+use flexlog_protocol::{Append, Body, Color, Entry};
 use rustc_hash::FxHashMap;
 
 /// The most trimmed colors that are remembered. A pass over all colors finds the others.
@@ -35,9 +36,17 @@ impl Growth {
         self.add(append.color(), || sizes.sum::<usize>() as u64);
     }
 
-    /// Notes that a color's records have got numbers or ages, which may be long after they were staged.
-    pub(crate) fn on_changed(&mut self, color: Color) {
-        self.add(color, || 0);
+    /// Notes the colors whose records get numbers or ages, which may be long after they were staged.
+    pub(crate) fn on_entry(&mut self, entry: &Entry) {
+        match &entry.body {
+            Body::Assign(runs) => {
+                for run in runs {
+                    self.add(run.color, || 0);
+                }
+            }
+            Body::Command(Command::SetAges { color, .. }) => self.add(*color, || 0),
+            _ => {}
+        }
     }
 
     fn add(&mut self, color: Color, bytes: impl FnOnce() -> u64) {

@@ -1,9 +1,8 @@
-//! Health of this process's replicas: which ones a starting leader skips, why a shard cannot be led, and the status
-//! shown to the operator.
+//! Health of this process's replicas: why a shard cannot serve, and the status shown to the operator.
 
-use flexlog_protocol::api::{PositionStatus, ShardStatus};
+use flexlog_protocol::api::ShardStatus;
 use flexlog_protocol::media::{LogStore, Room};
-use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_protocol::{Color, ReplicaId, SeqNum, ShardId};
 use flexlog_sequencer::ShardLeader;
 
 use crate::Engine;
@@ -11,23 +10,6 @@ use crate::members::Member;
 use crate::position::PositionCores;
 
 impl<S: LogStore> Engine<S> {
-    /// Tells a starting shard leader not to wait for this replica.
-    pub(crate) fn do_without(&mut self, replica: ReplicaId) {
-        let Some(cores) = &mut self.cores else { return };
-        let Some(shard) = cores.shard_of(replica) else { return };
-        if let Some(leader) = cores.leader_mut(shard) {
-            leader.do_without(self.now, replica, &mut self.leader_out);
-            self.route_leader(shard);
-        }
-    }
-
-    /// Tells starting shard leaders not to wait for replicas whose stores failed or did not open.
-    pub(crate) fn skip_failed_replicas(&mut self) {
-        let failed = self.members.iter().filter(|member| member.failed.is_some()).map(|member| member.id);
-        let unavailable: Vec<ReplicaId> = self.unopened.iter().map(|status| status.replica).chain(failed).collect();
-        unavailable.into_iter().for_each(|replica| self.do_without(replica));
-    }
-
     /// Whether the member is in its shard's view. A process without the leader does not know the view, and assumes so.
     pub(crate) fn is_in_view(&self, member: &Member<S>) -> bool {
         let view = self.cores.as_ref().and_then(|cores| cores.view(member.replica.shard()));
@@ -47,12 +29,27 @@ impl<S: LogStore> Engine<S> {
         let healthy = self.members.iter().filter(|member| member.failed.is_none());
         let min_view = |cores: &PositionCores| cores.config.shards.iter().map(|led| led.min_view as usize).max();
         let is_enough = self.cores.as_ref().and_then(min_view).is_some_and(|min_view| healthy.count() >= min_view);
-        self.stopped.clone().or_else(|| self.failed().filter(|_| !is_enough))
+        self.stopped().map(str::to_owned).or_else(|| self.failed().filter(|_| !is_enough))
     }
 
-    /// The reason why a shard of this process's position cannot be led, if one cannot.
-    pub fn stopped(&self) -> Option<&str> {
-        self.stopped.as_deref()
+    /// Whether so many stores have failed that the shard's view would fall below `min_view`.
+    pub(crate) fn is_stuck(&self) -> bool {
+        let failed = self.members.iter().filter(|member| member.failed.is_some());
+        let failed: Vec<ReplicaId> = failed.map(|member| member.id).collect();
+        let has_enough_members = |cores: &PositionCores| {
+            self.members.iter().all(|member| cores.can_do_without(member.replica.shard(), &failed))
+        };
+        !failed.is_empty() && !self.cores.as_ref().is_some_and(has_enough_members)
+    }
+
+    /// The end of a color's settled records, if a failed store blocks the shard. The owner's tail would include the
+    /// append whose sync has failed, and readers would wait for it forever. Valid only if all members are local.
+    #[must_use]
+    pub fn tail_while_blocked(&self, color: Color) -> Option<SeqNum> {
+        let is_in_view = |id| self.replicas().all(|it| it.view().is_some_and(|view| view.members.contains(&id)));
+        let is_blocked = self.members.iter().any(|member| member.failed.is_some() && is_in_view(member.id));
+        let current = self.replicas().filter(|it| it.is_led() && it.knows(color));
+        (is_blocked && !color.is_wide()).then(|| current.map(|it| it.stable(color)).max())?
     }
 
     /// Describes the first failed store among the members of the view.
@@ -61,10 +58,16 @@ impl<S: LogStore> Engine<S> {
         self.members.iter().filter(|member| self.is_in_view(member)).find_map(failed)
     }
 
-    /// The status of the position that this process holds or is about to hold. The name is left empty.
-    #[must_use]
-    pub fn position(&self) -> Option<PositionStatus> {
-        self.cores.as_ref().map(PositionCores::status)
+    /// Warnings about the locations of the members' stores, for the operator.
+    pub fn location_warnings(&self) -> impl Iterator<Item = String> {
+        self.members.iter().flat_map(|member| member.warnings.iter().cloned())
+    }
+
+    /// Warnings about the archives of the members' stores, for the operator.
+    pub fn archive_warnings(&self) -> impl Iterator<Item = String> {
+        self.members.iter().filter_map(|member| {
+            Some(format!("the archive of replica {}: {}", member.id, member.store.usage().archive_warning?))
+        })
     }
 
     /// The status of each shard that has a member or its leader in this process.
@@ -83,7 +86,7 @@ impl<S: LogStore> Engine<S> {
         let leader = self.leader(shard).map(ShardLeader::status);
         let members = || self.members.iter().filter(|member| member.replica.shard() == shard);
         let followed = members().next().map(|member| (member.replica.is_led(), member.replica.summary()));
-        let state = match (&self.stopped, &leader, &followed) {
+        let state = match (self.stopped(), &leader, &followed) {
             (Some(why), Some(_), _) => format!("stopped: {why}"),
             (None, Some(leader), _) => leader.phase.to_string(),
             (_, None, Some((true, _))) => "following".to_owned(),
@@ -91,8 +94,7 @@ impl<S: LogStore> Engine<S> {
         };
         let summary = followed.map(|(_, summary)| summary).unwrap_or_default();
         let view = cores.and_then(|cores| cores.view(shard)).map_or(summary.view, |view| view.number);
-        let is_of_shard = |index: &usize| self.members[*index].replica.shard() == shard;
-        let replicas = (0..self.members.len()).filter(is_of_shard).map(|index| self.replica(index));
+        let replicas = members().map(|member| member.status(self.now, member.shortage(&self.members)));
         ShardStatus {
             shard,
             epoch: leader.as_ref().map_or(summary.epoch, |leader| leader.epoch),

@@ -1,11 +1,19 @@
 //! A position of the tree within one process: its sequencer and its shard leaders, all of the same incarnation.
 
+mod duty;
+mod running;
+
+use std::collections::BTreeSet;
+
 use flexlog_protocol::api::PositionStatus;
 use flexlog_protocol::peer::Child;
-use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId, View};
-use flexlog_sequencer::{LeaderPhase, Sequencer, ShardLeader, StopReason, position as tree};
+use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId, Time, View};
+use flexlog_sequencer::{LeaderPhase, Sequencer, ShardLeader, position as tree};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::record::{PositionRecord, ShardRecord};
+
+pub use self::duty::Duty;
+pub use self::running::Slow;
 
 /// A position's place in the tree, its shards and its limits.
 #[derive(Clone, Debug)]
@@ -73,23 +81,46 @@ impl ShardConfig {
 pub(crate) struct PositionCores {
     pub(crate) config: PositionConfig,
     /// The incarnation that holds the position, and its sequencer.
-    pub(crate) held: Option<(Incarnation, Sequencer)>,
+    held: Option<(Incarnation, Sequencer)>,
     /// The shard leaders of that incarnation; empty while the position is not held.
-    pub(crate) leaders: Vec<(ShardId, ShardLeader)>,
+    leaders: Vec<(ShardId, ShardLeader)>,
     /// Count of numbers granted by earlier incarnations in this process.
     granted: u64,
     /// The replicas that anchor their shards' fast paths; `None` if the fast path is not enabled.
     pub(crate) anchors: Option<Vec<ReplicaId>>,
+    /// The replicas that are connected, or local.
+    reached: BTreeSet<ReplicaId>,
+    /// Whether [`Event::Serving`](crate::Event::Serving) was reported for this incarnation.
+    has_served: bool,
+    /// The reason why a shard cannot be led.
+    stopped: Option<String>,
+    /// How long the sequencer batches messages for its parent, in microseconds; and when the current batch is due.
+    pub(crate) linger_micros: u64,
+    flush_due: Option<Time>,
+    leader_out: Vec<flexlog_sequencer::Output>,
+    sequencer_out: Vec<tree::Output>,
 }
 
 impl PositionCores {
-    pub(crate) fn new(config: PositionConfig) -> Self {
-        Self { config, held: None, leaders: Vec::new(), granted: 0, anchors: None }
+    pub(crate) fn new(config: PositionConfig, local: BTreeSet<ReplicaId>) -> Self {
+        Self {
+            config,
+            held: None,
+            leaders: Vec::new(),
+            granted: 0,
+            anchors: None,
+            reached: local,
+            has_served: false,
+            stopped: None,
+            linger_micros: 0,
+            flush_due: None,
+            leader_out: Vec::new(),
+            sequencer_out: Vec::new(),
+        }
     }
 
-    /// Replaces all cores with those of a new incarnation and starts its sequencer. The caller starts the leaders.
-    pub(crate) fn lead(&mut self, me: Incarnation, claimed: Claimed, out: &mut Vec<tree::Output>) {
-        self.depose();
+    /// Creates the cores of a new incarnation, and starts its sequencer.
+    fn build(&mut self, me: Incarnation, claimed: Claimed) {
         self.config.shards = claimed.shards;
         let PositionConfig { parent, children, shards, numbers_per_epoch, replica_timeout, .. } = &self.config;
         let below = children.iter().copied().map(Child::Position);
@@ -97,7 +128,7 @@ impl PositionCores {
         let mut sequencer = Sequencer::new(me, parent.is_none(), &below)
             .with_limit(*numbers_per_epoch)
             .with_neighbours(claimed.neighbours);
-        sequencer.start(out);
+        sequencer.start(&mut self.sequencer_out);
         let leader = |led: &ShardConfig| {
             let mut leader = ShardLeader::new(me, led.shard, led.view.clone());
             if let Some(anchors) = &self.anchors {
@@ -110,14 +141,8 @@ impl PositionCores {
         self.held = Some((me, sequencer));
     }
 
-    /// Drops the cores of the current incarnation.
-    pub(crate) fn depose(&mut self) {
-        self.granted += self.held.take().map_or(0, |(_, sequencer)| sequencer.status().granted);
-        self.leaders.clear();
-    }
-
     /// Lowers the members' timeout to at most `timeout_micros`.
-    pub(crate) fn drop_after(&mut self, timeout_micros: u64) {
+    fn drop_after(&mut self, timeout_micros: u64) {
         self.config.replica_timeout = self.config.replica_timeout.min(timeout_micros);
         self.leaders.iter_mut().for_each(|(_, leader)| leader.drop_after(timeout_micros));
     }
@@ -143,21 +168,14 @@ impl PositionCores {
     }
 
     /// The shard of this position to which a replica is assigned.
-    pub(crate) fn shard_of(&self, replica: ReplicaId) -> Option<ShardId> {
+    fn shard_of(&self, replica: ReplicaId) -> Option<ShardId> {
         self.config.shards.iter().find(|led| led.replicas.contains(&replica)).map(|led| led.shard)
     }
 
     /// Like [`Self::shard_of`], but also finds a replica that is no longer assigned and has yet to leave the view.
-    pub(crate) fn shard_with(&self, replica: ReplicaId) -> Option<ShardId> {
+    fn shard_with(&self, replica: ReplicaId) -> Option<ShardId> {
         let has_member = |shard: &ShardId| self.view(*shard).is_some_and(|view| view.members.contains(&replica));
         self.shard_of(replica).or_else(|| self.shards().find(has_member))
-    }
-
-    /// Sets the replicas assigned to a shard.
-    pub(crate) fn set_replicas(&mut self, shard: ShardId, replicas: Vec<ReplicaId>) {
-        if let Some(led) = self.config.shards.iter_mut().find(|led| led.shard == shard) {
-            led.replicas = replicas;
-        }
     }
 
     /// Records a shard's view from the metadata, unless a newer one is known. A standby has no other source.
@@ -173,16 +191,20 @@ impl PositionCores {
         self.held.as_ref().map(|(me, _)| *me)
     }
 
-    pub(crate) fn sequencer(&mut self) -> Option<&mut Sequencer> {
-        self.held.as_mut().map(|(_, sequencer)| sequencer)
+    pub(crate) fn sequencer(&self) -> Option<&Sequencer> {
+        self.held.as_ref().map(|(_, sequencer)| sequencer)
+    }
+
+    pub(crate) fn stopped(&self) -> Option<&str> {
+        self.stopped.as_deref()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
+        self.leaders.iter().filter_map(|(_, leader)| leader.next_deadline()).chain(self.flush_due).min()
     }
 
     pub(crate) fn leader(&self, shard: ShardId) -> Option<&ShardLeader> {
         self.leaders.iter().find(|(other, _)| *other == shard).map(|(_, leader)| leader)
-    }
-
-    pub(crate) fn leader_mut(&mut self, shard: ShardId) -> Option<&mut ShardLeader> {
-        self.leaders.iter_mut().find(|(other, _)| *other == shard).map(|(_, leader)| leader)
     }
 
     /// The position's status. The caller fills in the name.
@@ -208,20 +230,40 @@ impl PositionCores {
     }
 
     /// Whether all children have reported and every shard leader is serving.
-    pub(crate) fn serves(&self) -> bool {
+    fn serves(&self) -> bool {
         self.held.as_ref().is_some_and(|(_, sequencer)| sequencer.serves())
             && self.leaders.iter().all(|(_, leader)| leader.status().phase == LeaderPhase::Serving)
     }
+
+    /// The error is the rule that is broken.
+    pub(crate) fn validate(&self) -> Result<(), &'static str> {
+        if !(self.leader_out.is_empty() && self.sequencer_out.is_empty()) {
+            return Err("all outputs of the cores are routed");
+        }
+        if self.held.is_none() && (self.has_served || !self.leaders.is_empty() || self.flush_due.is_some()) {
+            return Err("only the holder of a position serves, leads or batches");
+        }
+        Ok(())
+    }
 }
 
-/// Describes why a shard cannot be led, and how to recover.
-pub(crate) fn with_advice(reason: StopReason) -> String {
-    match reason {
-        // The leader drops a member with such a log if another member has all committed entries, so here none has.
-        StopReason::Lost { .. } | StopReason::Gap { .. } | StopReason::Diverged { .. } => format!(
-            "{reason}, and no other member has all that is committed. Restore a copy of the folder of a replica that \
-             has every committed entry, restart that replica, then restart this process"
-        ),
-        _ => reason.to_string(),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_bookkeeping_is_caught() {
+        let broken_rule = |plant: fn(&mut PositionCores)| {
+            let (children, shards) = (Vec::new(), Vec::new());
+            let position = Position(1);
+            let config =
+                PositionConfig { position, parent: None, children, shards, replica_timeout: 1, numbers_per_epoch: 1 };
+            let mut cores = PositionCores::new(config, BTreeSet::new());
+            plant(&mut cores);
+            cores.validate().err().unwrap_or_default()
+        };
+        assert_eq!(broken_rule(|_| {}), "");
+        assert!(broken_rule(|cores| cores.has_served = true).contains("holder"));
+        assert!(broken_rule(|cores| cores.sequencer_out.push(tree::Output::Serving)).contains("routed"));
     }
 }

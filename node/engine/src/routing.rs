@@ -1,104 +1,39 @@
-//! Routes the cores' outputs: messages to the local queue or to another process's batch, reads and writes to the
-//! member's store.
+//! Drives the members: passes each output of a replica to the part that executes it, and handles failed stores.
 
 use std::mem;
 use std::sync::Arc;
 
-use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, Peer, PeerMessage, ToLeader, ToMember};
-use flexlog_protocol::{ReplicaId, ShardId};
-use flexlog_replica::Input;
-use flexlog_sequencer::{ShardLeader, StopReason, position as tree};
+use flexlog_protocol::api::{Answer, Failure};
+use flexlog_protocol::media::{LogStore, Room, StoreError};
+use flexlog_protocol::peer::PeerMessage;
+use flexlog_replica::{ConnId, Input, Output, Persist};
 
-use crate::members::discard;
-use crate::position::{PositionCores, with_advice};
-use crate::{Engine, Event, Mark, Message};
+use crate::members::{Outcome, discard};
+use crate::position::PositionCores;
+use crate::router::Router;
+use crate::{Engine, Member, OWN, SlowRead};
 
 impl<S: LogStore> Engine<S> {
-    pub(crate) fn route_sequencer(&mut self) {
-        use tree::Output;
-        let Some(cores) = &self.cores else { return };
-        for output in self.sequencer_out.drain(..) {
-            match output {
-                Output::Child { to, message } => push_remote(&mut self.remote, NodeMessage::Down { to, message }),
-                Output::Shard { to, message } => {
-                    self.queue.push_back(Message::Leader(to, flexlog_sequencer::Input::Parent(message)));
-                }
-                Output::Parent(message) => {
-                    if let Some(to) = cores.config.parent {
-                        push_remote(&mut self.remote, NodeMessage::Up { to, message });
-                    }
-                }
-                Output::Serving => {}
-                Output::EpochFull => self.events.push(Event::ClaimAgain),
+    /// Applies `act` to each member. An error fails that member's store.
+    #[inline]
+    pub(crate) fn each_member(&mut self, act: impl Fn(&mut Member<S>, &mut Router) -> Result<(), StoreError>) {
+        for index in 0..self.members.len() {
+            let result = act(&mut self.members[index], &mut self.router);
+            self.check(index, result);
+        }
+    }
+
+    /// Applies `act` to each member, and routes its replica's outputs if it returns true.
+    #[inline]
+    pub(crate) fn each_replica(&mut self, act: impl Fn(&mut Member<S>, &mut Vec<Output>) -> bool) {
+        for index in 0..self.members.len() {
+            if act(&mut self.members[index], &mut self.member_out) {
+                self.route_member(index);
             }
-        }
-        self.check_serving();
-    }
-
-    pub(crate) fn route_leader(&mut self, shard: ShardId) {
-        use flexlog_sequencer::Output;
-        let mut outputs = mem::take(&mut self.leader_out);
-        for output in outputs.drain(..) {
-            match output {
-                Output::Member { to, message } => self.send_to_member(shard, to, message),
-                Output::Parent(message) => {
-                    self.queue.push_back(Message::Sequencer(tree::Input::Shard { from: shard, message }));
-                }
-                Output::Serving => {}
-                Output::ChangeView { from, to } => {
-                    if let Some(by) = self.cores.as_ref().and_then(PositionCores::incarnation) {
-                        self.events.push(Event::ChangeView { by, shard, from, to });
-                    }
-                }
-                Output::ClaimAgain => self.events.push(Event::ClaimAgain),
-                Output::Stopped(StopReason::Deposed) => self.events.push(Event::Deposed),
-                Output::Stopped(reason) => self.stopped = Some(format!("shard {shard}: {}", with_advice(reason))),
-            }
-        }
-        self.leader_out = outputs;
-        let leader = self.cores.as_mut().and_then(|cores| cores.leader_mut(shard));
-        for why in leader.map(ShardLeader::take_unfit).unwrap_or_default() {
-            tracing::warn!(%shard, "{why}. The shard continues without this replica until it has caught up");
-        }
-        self.skip_if_unrecoverable(shard);
-        self.check_serving();
-    }
-
-    fn check_serving(&mut self) {
-        if !self.serving && self.cores.as_ref().is_some_and(PositionCores::serves) {
-            self.serving = true;
-            self.events.push(Event::Serving);
-        }
-    }
-
-    fn send_to_member(&mut self, shard: ShardId, to: ReplicaId, message: LeaderEnvelope<ToMember>) {
-        if has_entries(&message) {
-            self.trace(Mark::Assigned);
-        }
-        match self.members.iter().position(|member| member.id == to) {
-            Some(index) => self.queue.push_back(Message::Member(index, Input::Leader(message))),
-            None => push_remote(&mut self.remote, NodeMessage::ToMember { shard, to, message }),
-        }
-    }
-
-    fn send_to_leader(&mut self, shard: ShardId, from: ReplicaId, message: LeaderEnvelope<ToLeader>) {
-        match message.message {
-            ToLeader::Persisted(_) => self.trace(Mark::Staged),
-            ToLeader::Acked(_) => self.trace(Mark::Acked),
-            _ => {}
-        }
-        // A server that has a member and only stands by for the leaf must reach the leader in another process.
-        let held = self.cores.as_ref().and_then(PositionCores::incarnation);
-        if held.is_some_and(|me| me.position == message.leader.position && me.epoch >= message.leader.epoch) {
-            self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
-        } else {
-            push_remote(&mut self.remote, NodeMessage::ToLeader { shard, from, message });
         }
     }
 
     pub(crate) fn route_member(&mut self, index: usize) {
-        use flexlog_replica::Output;
         let member = &mut self.members[index];
         if let Some(recorder) = &mut member.recorder {
             member.replica.record_history(recorder);
@@ -107,7 +42,7 @@ impl<S: LogStore> Engine<S> {
         let mut outputs = mem::take(&mut self.member_out);
         for output in outputs.drain(..) {
             match output {
-                Output::Persist(write) => self.write(index, write),
+                Output::Persist(write) => self.write(index, &write),
                 Output::Journal(write) => match self.members[index].store.journal() {
                     Some(journal) => journal.write_journal(write),
                     None => self.fail(
@@ -117,14 +52,14 @@ impl<S: LogStore> Engine<S> {
                 },
                 Output::ReadPages(pages) => {
                     let reader = self.members[index].store.journal().map(|journal| journal.pages());
-                    self.reads.extend(reader.map(|reader| crate::SlowRead::of_pages(index, reader, pages)));
+                    self.router.reads.extend(reader.map(|reader| SlowRead::of_pages(index, reader, pages)));
                 }
                 Output::PageDamaged(why) => {
                     tracing::error!(replica = %from, why, "a page of tags is damaged: see `flexlog status`");
                 }
-                Output::Fetch(fetch) => self.fetch(index, fetch),
-                Output::Scan(fetch) => self.scan(index, fetch),
-                Output::Summarize { query, fallback } => self.summarize(index, query, *fallback),
+                Output::Fetch(fetch) => self.reads.fetch(&self.members[index], fetch, &mut self.router),
+                Output::Scan(fetch) => self.reads.scan(&self.members[index], fetch, &mut self.router),
+                Output::Summarize { query, fallback } => { self.reads.summarize(&self.members[index], query, *fallback, &mut self.router); }
                 Output::FetchStaged { token, to } => {
                     let message = match self.members[index].store.read_staged(token) {
                         Ok(Some(append)) => PeerMessage::Pulled(Arc::new(append)),
@@ -134,12 +69,12 @@ impl<S: LogStore> Engine<S> {
                             PeerMessage::NotHere { token }
                         }
                     };
-                    self.send_to_peer(from, to, message);
+                    self.router.send_to_peer(from, to, message);
                 }
                 Output::StartRefill { donor, copy, upto, ranges } => {
-                    self.start_refill(index, donor, copy, upto, ranges)
+                    self.members[index].start_refill(donor, copy, upto, ranges)
                 }
-                Output::Refill { from, copy, message } => self.on_refill(index, from, copy, message),
+                Output::Refill { from, copy, message } => { let result = self.members[index].on_refill(self.now, from, copy, message, &mut self.router); self.check(index, result); }
                 Output::Void { .. } => discard(&mut self.members[index].store, output),
                 Output::Trim { .. } | Output::TrimTag { .. } | Output::Remove { .. } | Output::DropStaged(_) => {
                     if let Output::Trim { color, .. } | Output::TrimTag { color, .. } = output {
@@ -148,8 +83,8 @@ impl<S: LogStore> Engine<S> {
                     discard(&mut self.members[index].store, output);
                     self.members[index].checkpoint_blocked = false;
                 }
-                Output::ToLeader(message) => self.send_to_leader(self.members[index].replica.shard(), from, message),
-                Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
+                Output::ToLeader(message) => { let held = self.cores.as_ref().and_then(PositionCores::incarnation); self.router.send_to_leader(index, held, message); }
+                Output::ToPeer { to, message } => self.router.send_to_peer(from, to, message),
                 Output::Answer { to, answer } => self.answer_from(index, to, answer),
                 Output::Damaged(damage) => {
                     // Only a narrow color's range is known to have no gaps.
@@ -176,27 +111,72 @@ impl<S: LogStore> Engine<S> {
         self.member_out = outputs;
     }
 
-    pub(crate) fn send_to_peer(&mut self, from: ReplicaId, to: ReplicaId, message: PeerMessage) {
-        match self.members.iter().position(|member| member.id == to) {
-            Some(index) => self.queue.push_back(Message::Member(index, Input::Peer { from, message })),
-            None => {
-                // Only members send to members, and all members of an engine belong to one shard.
-                let Some(shard) = self.members.first().map(|member| member.replica.shard()) else { return };
-                push_remote(&mut self.remote, NodeMessage::Peer { shard, from, to, message });
-            }
+    /// Buffers a member's answer. After `NotReady` a client tries the next member, which may have the same address.
+    fn answer_from(&mut self, index: usize, to: ConnId, answer: Answer) {
+        let is_not_ready = matches!(answer, Answer::Failed { why: Failure::NotReady(_), .. });
+        if is_not_ready && to != OWN && self.members.len() > 1 && index == self.reader_of(to) {
+            self.answers.next_readers.insert(to, index + 1);
+        }
+        let appends = match &answer {
+            Answer::Appended(new) if index == 0 => new.runs.iter().map(|run| self.members[0].replica.appends_in(run)).sum(),
+            _ => 0,
+        };
+        if self.answers.push(to, answer, &mut self.router) {
+            self.counts.answered += appends;
         }
     }
-}
 
-/// Adds a message to the batch for its destination process.
-fn push_remote(remote: &mut Vec<(Peer, Vec<NodeMessage>)>, message: NodeMessage) {
-    let to = message.addressee();
-    match remote.iter_mut().find(|(peer, _)| *peer == to) {
-        Some((_, messages)) => messages.push(message),
-        None => remote.push((to, vec![message])),
+    fn write(&mut self, index: usize, write: &Persist) {
+        let is_counted = index == self.reader_of(OWN);
+        if is_counted && let Persist::Entry(entry) = write {
+            self.growth.on_entry(entry);
+        }
+        let member = &mut self.members[index];
+        member.written += 1;
+        if member.failed.is_some() {
+            return;
+        }
+        match (member.write(write, self.intake.announced(), &mut self.router), write) {
+            (Ok(Outcome::Submitted), _) => {
+                if is_counted && !member.replica.is_learning() {
+                    self.counts.add(write, &member.replica);
+                }
+                // All members stage the same appends, so only the first one counts them.
+                if let (0, Persist::Stage(append)) = (index, write) {
+                    self.growth.on_staged(append);
+                }
+            }
+            (Ok(Outcome::Refused), Persist::Stage(append)) => {
+                // The replica derives the reason from this. The store may have less space than it assumed before.
+                let room = member.store.room().min(Room::Soon);
+                member.refusing.refused(append);
+                self.intake.announce(room, &mut self.members, &mut self.router);
+                self.router.tell_member(index, Input::StageRefused(append.token()));
+            }
+            (Ok(Outcome::Refused), _) => {}
+            (Err(error), _) => self.fail(index, &error.to_string()),
+        }
     }
-}
 
-pub(crate) fn has_entries(message: &LeaderEnvelope<ToMember>) -> bool {
-    matches!(&message.message, ToMember::Entries { entries, .. } if !entries.is_empty())
+    #[inline]
+    fn check(&mut self, index: usize, result: Result<(), StoreError>) {
+        if let Err(error) = result {
+            self.fail(index, &error.to_string());
+        }
+    }
+
+    fn fail(&mut self, index: usize, why: &str) {
+        let member = &mut self.members[index];
+        if member.failed.is_some() {
+            return;
+        }
+        let (now, replica) = (self.now, member.id);
+        tracing::error!(%replica, why, "a store failed");
+        member.failed = Some(why.to_owned());
+        self.router.tell_member(index, Input::StoreFailed(why.to_owned()));
+        self.with_cores(|cores, router| cores.on_store_failed(now, replica, router));
+        if !self.is_stuck() {
+            self.router.tell_member(index, Input::LeftOut);
+        }
+    }
 }

@@ -11,8 +11,9 @@ use flexlog_protocol::media::{FileScrub, Late, LogStore, Query, ReadError, Readi
 use flexlog_protocol::{Color, SeqNum, Time, limit};
 use flexlog_replica::{Damage, FetchId, Input};
 
-use crate::members::{Member, Purpose, SlowRead};
-use crate::{Engine, Message};
+use crate::Member;
+use crate::reads::{Purpose, SlowRead};
+use crate::router::Router;
 
 /// The most bytes read in one chunk.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -112,35 +113,29 @@ impl<S: LogStore> Member<S> {
         colors.sort_unstable_by(|one, other| other.cmp(one));
         self.scrub.stage = Stage::Area(colors);
     }
-}
 
-impl<S: LogStore> Engine<S> {
-    /// Continues each scrub that is due.
-    pub(crate) fn scrub(&mut self, now: Time) {
-        for index in 0..self.members.len() {
-            let mut budget = CHUNK_BYTES as u64;
-            while budget > 0
-                && self.members[index].scrub_deadline().is_some_and(|due| due <= now || budget < CHUNK_BYTES as u64)
-            {
-                let member = &mut self.members[index];
-                let scrub = &mut member.scrub;
-                if let Some((color, numbers)) = scrub.ranges.last().cloned() {
-                    let before = scrub.bytes;
-                    self.scrub_chunk(index, Query::new(color, numbers).limit(limit!(CHUNK_RECORDS), budget as usize));
-                    budget = budget.saturating_sub(READ_COST.max(self.members[index].scrub.bytes - before));
-                    continue;
-                }
+    /// Continues the scrub, if it is due.
+    pub(crate) fn continue_scrub(&mut self, now: Time, router: &mut Router) {
+        let mut budget = CHUNK_BYTES as u64;
+        while budget > 0 && self.scrub_deadline().is_some_and(|due| due <= now || budget < CHUNK_BYTES as u64) {
+            let scrub = &mut self.scrub;
+            if let Some((color, numbers)) = scrub.ranges.last().cloned() {
+                let before = scrub.bytes;
+                self.scrub_chunk(now, Query::new(color, numbers).limit(limit!(CHUNK_RECORDS), budget as usize), router);
+                budget = budget.saturating_sub(READ_COST.max(self.scrub.bytes - before));
+                continue;
+            }
                 match &mut scrub.stage {
                     Stage::Paused => {
                         scrub.began = now;
                         scrub.stage = Stage::Files;
                     }
-                    Stage::Files => match member.store.scrub_files(CHUNK_BYTES as u64) {
+                    Stage::Files => match self.store.scrub_files(CHUNK_BYTES as u64) {
                         Some(check) => {
                             scrub.reading = true;
-                            self.reads.push(SlowRead::of_scrub(index, check));
+                            router.reads.push(SlowRead::of_scrub(self.index, check));
                         }
-                        None => member.begin_area_scrub(),
+                        None => self.begin_area_scrub(),
                     },
                     Stage::Area(colors) => {
                         let Some(color) = colors.pop() else {
@@ -150,49 +145,46 @@ impl<S: LogStore> Engine<S> {
                             scrub.due = scrub.began.after(PASS_MICROS).max(now);
                             break;
                         };
-                        if member.replica.knows(color) {
-                            scrub.ranges.push((color, SeqNum::MIN..end_in_area(&member.store, color)));
+                        if self.replica.knows(color) {
+                            scrub.ranges.push((color, SeqNum::MIN..end_in_area(&self.store, color)));
                         }
                     }
                 }
-            }
         }
     }
 
     /// Reads the start of the current range.
-    fn scrub_chunk(&mut self, index: usize, query: Query<'_>) {
-        let member = &mut self.members[index];
-        member.scrub.since = member.replica.newest_fetch();
+    fn scrub_chunk(&mut self, now: Time, query: Query<'_>, router: &mut Router) {
+        self.scrub.since = self.replica.newest_fetch();
         let mut records = Vec::new();
-        let result = match member.scrub.stage {
-            Stage::Area(_) => member.store.scrub_area(query, &mut records),
-            Stage::Files | Stage::Paused => member.store.scrub(query, &mut records),
+        let result = match self.scrub.stage {
+            Stage::Area(_) => self.store.scrub_area(query, &mut records),
+            Stage::Files | Stage::Paused => self.store.scrub(query, &mut records),
         };
         if let Ok(Reading::Later(read)) = result {
-            member.scrub.reading = true;
-            return self.reads.push(SlowRead::of_records(index, Purpose::Scrub, read));
+            self.scrub.reading = true;
+            return router.reads.push(SlowRead::of_records(self.index, Purpose::Scrub, read));
         }
         let covered = records.last().map_or(query.upto, |(last, _)| last.above());
-        self.scrub_read(index, Late { records, covered, error: result.err() });
+        self.scrub_read(now, Late { records, covered, error: result.err() }, router);
     }
 
     /// Takes the result of a read of the current range.
-    pub(crate) fn scrub_read(&mut self, index: usize, late: Late) {
-        let scrub = &mut self.members[index].scrub;
-        if let Some(damage) = scrub.advance(self.now, late) {
-            self.queue.push_back(Message::Member(index, Input::Damaged { damage, since: scrub.since }));
+    pub(crate) fn scrub_read(&mut self, now: Time, late: Late, router: &mut Router) {
+        let scrub = &mut self.scrub;
+        if let Some(damage) = scrub.advance(now, late) {
+            router.tell_member(self.index, Input::Damaged { damage, since: scrub.since });
         }
     }
 
     /// Takes the result of a check of files.
-    pub(crate) fn files_scrubbed(&mut self, index: usize, found: FileScrub) {
-        let member = &mut self.members[index];
-        member.scrub.reading = false;
-        member.scrub.bytes += found.payload;
-        member.scrub.charge(self.now, found.bytes);
-        member.scrub.ranges.extend(found.suspects.into_iter().rev());
+    pub(crate) fn files_scrubbed(&mut self, now: Time, found: FileScrub) {
+        self.scrub.reading = false;
+        self.scrub.bytes += found.payload;
+        self.scrub.charge(now, found.bytes);
+        self.scrub.ranges.extend(found.suspects.into_iter().rev());
         if found.is_done {
-            member.begin_area_scrub();
+            self.begin_area_scrub();
         }
     }
 }

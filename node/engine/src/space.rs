@@ -3,7 +3,7 @@
 use flexlog_protocol::Time;
 use flexlog_protocol::media::{LogStore, Room, Usage};
 
-use crate::Engine;
+use crate::Member;
 
 /// Intervals between checks of free space and between repeats of the same warning, in microseconds.
 const CHECK_INTERVAL_MICROS: u64 = 1_000_000;
@@ -93,20 +93,19 @@ pub(crate) fn shortage(usage: &Usage, remaining: Remaining) -> Option<Shortage> 
     Some(Shortage { full, message })
 }
 
-impl<S: LogStore> Engine<S> {
-    /// The remaining capacity of a member's store, and its shortage if any. Queries the file system.
-    pub(crate) fn shortage(&self, index: usize) -> (Remaining, Option<Shortage>) {
-        let member = &self.members[index];
-        let mut usage = member.store.usage();
+impl<S: LogStore> Member<S> {
+    /// The remaining capacity of the store, and its shortage if any, as one of `all` members. Queries the file system.
+    pub(crate) fn shortage(&self, all: &[Self]) -> (Remaining, Option<Shortage>) {
+        let mut usage = self.store.usage();
         // A store that has no space for its next checkpoint is full too.
-        usage.room = usage.room.min(member.room());
-        let remaining = Remaining::new(&usage, (member.free_bytes)(&member.path), self.members.len() as u64);
+        usage.room = usage.room.min(self.room());
+        let remaining = Remaining::new(&usage, (self.free_bytes)(&self.path), all.len() as u64);
         let own = shortage(&usage, remaining);
-        if own.as_ref().is_some_and(|own| own.full) || !member.takes_appends() {
+        if own.as_ref().is_some_and(|own| own.full) || !self.takes_appends() {
             return (remaining, own);
         }
-        // The members of one engine refuse appends together: see `announce_space`.
-        let shared = self.members.iter().find(|member| member.room() == Room::None).map(|full| {
+        // The members of one engine refuse appends together: see `Intake::announce`.
+        let shared = all.iter().find(|other| other.room() == Room::None).map(|full| {
             let message = format!(
                 "it refuses appends, since replica {} is full. Trim colors (`flexlog trim COLOR N`), or give that \
                  replica more space",
@@ -117,27 +116,17 @@ impl<S: LogStore> Engine<S> {
         (remaining, shared.or(own))
     }
 
-    /// Warnings about the locations of the members' stores, for the operator.
-    pub fn location_warnings(&self) -> impl Iterator<Item = String> {
-        self.members.iter().flat_map(|member| member.warnings.iter().cloned())
-    }
-
-    /// Warnings about the archives of the members' stores, for the operator.
-    pub fn archive_warnings(&self) -> impl Iterator<Item = String> {
-        self.members.iter().filter_map(|member| {
-            Some(format!("the archive of replica {}: {}", member.id, member.store.usage().archive_warning?))
-        })
-    }
+}
 
     /// Periodically logs a warning for each store that is full or nearly full.
-    pub(crate) fn check_space(&mut self, now: Time) {
-        for index in 0..self.members.len() {
-            let warning = self.members[index].space_warning;
-            if now < warning.checked_at.after(CHECK_INTERVAL_MICROS) || self.members[index].failed.is_some() {
+    pub(crate) fn check_space(now: Time, members: &mut [Member<impl LogStore>]) {
+        for index in 0..members.len() {
+            let warning = members[index].space_warning;
+            if now < warning.checked_at.after(CHECK_INTERVAL_MICROS) || members[index].failed.is_some() {
                 continue;
             }
-            let (_, shortage) = self.shortage(index);
-            let member = &mut self.members[index];
+            let (_, shortage) = members[index].shortage(members);
+            let member = &mut members[index];
             member.space_warning.checked_at = now;
             let Some(Shortage { full, message }) = shortage else { continue };
             if warning
@@ -151,8 +140,6 @@ impl<S: LogStore> Engine<S> {
             }
         }
     }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

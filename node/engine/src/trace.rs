@@ -1,7 +1,5 @@
 //! Trace points on an append's path through a process, for measuring where its time goes.
 
-use crate::Engine;
-
 /// A callback for each trace point. It reads the clock, which the engine never does.
 pub type Tracer = Box<dyn FnMut(Mark)>;
 
@@ -36,19 +34,6 @@ impl Mark {
             Self::Told => "told",
             Self::Acked => "acked",
             Self::Answered => "answered",
-        }
-    }
-}
-
-impl<S> Engine<S> {
-    /// Replaces the tracer; `None` turns tracing off.
-    pub fn set_tracer(&mut self, tracer: Option<Tracer>) {
-        self.tracer = tracer;
-    }
-
-    pub(crate) fn trace(&mut self, mark: Mark) {
-        if let Some(tracer) = &mut self.tracer {
-            tracer(mark);
         }
     }
 }

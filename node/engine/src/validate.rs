@@ -1,18 +1,15 @@
 //! Checks the engine's own bookkeeping. Debug builds run this after each [`Engine::idle`].
 
+use crate::position::PositionCores;
 use crate::{Engine, StoreAt};
 
 impl<S> Engine<S> {
     /// Takes constant time for each member. The error is the rule that is broken.
     pub(crate) fn validate(&self) -> Result<(), &'static str> {
-        if !(self.member_out.is_empty() && self.leader_out.is_empty() && self.sequencer_out.is_empty()) {
+        if !self.member_out.is_empty() {
             return Err("all outputs of the cores are routed");
         }
-        let is_holder = self.cores.as_ref().is_some_and(|cores| cores.held.is_some());
-        let has_leaders = self.cores.as_ref().is_some_and(|cores| !cores.leaders.is_empty());
-        if !is_holder && (self.serving || has_leaders || self.flush_due.is_some()) {
-            return Err("only the holder of a position serves, leads or batches");
-        }
+        self.cores.as_ref().map_or(Ok(()), PositionCores::validate)?;
         for (index, member) in self.members.iter().enumerate() {
             if member.covered > member.written {
                 return Err("a fence covers only submitted writes");
@@ -20,11 +17,11 @@ impl<S> Engine<S> {
             if member.replica.urgent_writes() > member.written {
                 return Err("each write of a replica is counted");
             }
-            if self.work.iter().filter(|(store, _)| *store == StoreAt(index)).count() > usize::from(member.working) {
+            if self.router.work.iter().filter(|(store, _)| *store == StoreAt(index)).count() > usize::from(member.working) {
                 return Err("a store has one job at most, and waits for it");
             }
         }
-        self.admission.validate()
+        self.intake.admission.validate()
     }
 }
 
@@ -49,8 +46,7 @@ mod tests {
     fn wrong_bookkeeping_is_caught() {
         assert_eq!(broken_rule(|_| {}), "");
         assert!(broken_rule(|engine| engine.member_out.push(Output::DropStaged(Vec::new()))).contains("routed"));
-        assert!(broken_rule(|engine| engine.serving = true).contains("holder"));
         assert!(broken_rule(|engine| engine.members[0].covered += 1).contains("fence"));
-        assert!(broken_rule(|engine| engine.work.push((StoreAt(0), Box::new(|| {})))).contains("job"));
+        assert!(broken_rule(|engine| engine.router.work.push((StoreAt(0), Box::new(|| {})))).contains("job"));
     }
 }

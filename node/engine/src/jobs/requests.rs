@@ -13,7 +13,7 @@ use futures::future::{Either, select};
 use rustc_hash::FxHashMap;
 
 use super::{Host, JobState};
-use crate::{Engine, Message, OWN};
+use crate::{Engine, OWN};
 
 /// A member answers sooner, unless its shard has no leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +66,7 @@ impl<S: LogStore> Engine<S> {
             JobRequest::SeekTime { color, time, upto } => Request::SeekTime { id, color, time: Some(time), upto },
             JobRequest::FindExcess { color, upto, limit } => {
                 let input = Input::FindExcess { from: OWN, id, color, upto, limit };
-                return self.queue.push_back(Message::Member(self.reader_of(OWN), input));
+                return self.router.tell_member(self.reader_of(OWN), input);
             }
         };
         self.request(OWN, request);

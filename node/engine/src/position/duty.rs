@@ -1,11 +1,10 @@
 //! Compares a position's cores with the metadata.
 
-use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Epoch, Incarnation, ShardId};
 use flexlog_sequencer::Sequencer;
 use flexlog_tree_config::operations::Tree;
 
-use crate::{Engine, ShardConfig};
+use super::{PositionCores, ShardConfig};
 
 /// An action that makes a position's holder and the metadata agree.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,17 +17,16 @@ pub enum Duty {
     NoteServedWithout(Incarnation, Vec<ShardId>),
 }
 
-impl<S: LogStore> Engine<S> {
+impl PositionCores {
     /// The holder's next duty. The tree of a cluster's only server is always current.
-    #[must_use]
-    pub fn duty(&self, tree: &Tree, is_only_server: bool) -> Option<Duty> {
-        let (me, config) = self.holding()?;
+    pub(crate) fn duty(&self, tree: &Tree, is_only_server: bool) -> Option<Duty> {
+        let (me, config) = (self.incarnation()?, &self.config);
         let record = tree.position(me.position)?;
         let shards = |all: &[ShardConfig]| all.iter().map(|led| (led.shard, led.min_view)).collect::<Vec<_>>();
         let is_same = tree.children(me.position).map(|child| child.position).eq(config.children.iter().copied())
             && shards(&ShardConfig::by(tree, me.position)) == shards(&config.shards);
         let wanted = record.wanted_epoch();
-        let is_serving = self.position().is_some_and(|status| status.serving);
+        let is_serving = self.serves();
         let is_awaited = record.served_epoch() < wanted;
         let missing = self.sequencer().and_then(Sequencer::serves_without);
         let unrecorded = missing.filter(|missing| record.served_without() != (me.epoch, missing.clone()));
