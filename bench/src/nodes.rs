@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use flexlog_client::status::ReplicaStatus;
 use flexlog_client::{Client, ClientBuilder, ClientConnection, Connect, ConnectError, Dialer, Hello, ShardInfo};
 use flexlog_protocol::address::split;
-use flexlog_protocol::net::tcp;
+use flexlog_net::tcp;
 use flexlog_testkit::group::Group;
 use flexlog_testkit::wait::poll;
 use flexlog_testkit::{Endpoint, free_addresses};

@@ -16,10 +16,8 @@ const CORES: &[(&str, &[&str])] = &[
         "protocol/src",
         &[
             "protocol/src/disk",
-            "protocol/src/net",
             "protocol/src/record/time",
             "protocol/src/small_file",
-            "protocol/src/watcher",
         ],
     ),
     ("tree-config/src", &["tree-config/src/stores", "tree-config/src/topology/load"]),

@@ -37,7 +37,6 @@ enum Runtime {
     Yes,
 }
 
-const PROTOCOL: &str = "flexlog-protocol";
 /// A macro without dependencies, which any program may call.
 const VERSION: &str = "flexlog-version";
 /// Any crate may use the switch for planted bugs.
@@ -69,7 +68,8 @@ const ALL: &[&str] = &[
 
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
-    Rule { member: "protocol", may_use: &[], runtime: Runtime::Features(&["net", "quic"]) },
+    Rule { member: "protocol", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "net", may_use: &["protocol"], runtime: Runtime::Yes },
     Rule { member: "text", may_use: &["protocol"], runtime: Runtime::Never },
     Rule { member: "tree-config", may_use: &["protocol", "text"], runtime: Runtime::Features(&["embedded", "served", "raft", "etcd"]) },
     Rule { member: "storage-pm", may_use: &["protocol"], runtime: Runtime::Never },
@@ -108,17 +108,11 @@ const RULES: &[Rule] = &[
     Rule { member: "ci", may_use: &[], runtime: Runtime::Yes },
 ];
 
-/// Crates whose protocol code takes the passage of time, chance and the network as input only: the features of protocol
-/// that bring the network in are not theirs to turn on; tree-config's feature `served`, a backend beside its pure part,
-/// passes the wish on.
-const WITHOUT_NET: &[&str] = &["protocol", "tree-config", "storage-pm", "sequencer", "replica", "engine", "sim"];
-/// Of those, the ones that have no business with chance either.
+/// The crates that must not use randomness.
 const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine", "cache-core", "edge"];
-/// The features of protocol that bring the network in.
-const NETWORK: &[&str] = &["net", "quic"];
-/// What runs futures or owns sockets; and everything whose name begins so.
+/// What runs futures or owns sockets, and everything whose name begins so. Only a crate's runtime restricts these.
 const RUNTIMES: &[&str] =
-    &["tokio", "async-std", "async-io", "smol", "mio", "quinn", "socket2", "hyper", "tonic", "etcd-client"];
+    &["flexlog-net", "tokio", "async-std", "async-io", "smol", "mio", "quinn", "socket2", "hyper", "tonic", "etcd-client"];
 /// Where chance comes from.
 const CHANCE: &[&str] = &["rand", "rand_core", "fastrand", "getrandom", "oorandom"];
 /// What others keep records with: for comparison alone, and for the state that functions and caches have besides the log.
@@ -150,7 +144,6 @@ struct Dependency<'a> {
     name: &'a str,
     section: String,
     optional: bool,
-    features: Vec<&'a str>,
 }
 
 /// The full name of a crate.
@@ -204,16 +197,12 @@ pub fn check(root: &Path) -> io::Result<Vec<Finding>> {
 fn check_member(rule: &Rule, file: &str, manifest: &Value, shared: Option<&Value>, findings: &mut Vec<Finding>) {
     let mut wrong = |what: String| findings.push(Finding::new(file, 0, what));
     let own = package_of(rule.member);
-    for Dependency { package, name, section, optional, features } in dependencies(manifest, shared) {
+    for Dependency { package, name, section, optional } in dependencies(manifest, shared) {
         let of_tests = section.ends_with("dev-dependencies");
         let internal = RULES.iter().find(|other| package_of(other.member) == package);
-        let is_allowed = [VERSION, PLANTED].contains(&package) || (of_tests && package == TESTKIT);
+        let is_allowed = [VERSION, PLANTED].contains(&package) || RUNTIMES.contains(&package) || (of_tests && package == TESTKIT);
         if !is_allowed && internal.is_some_and(|other| !rule.may_use.contains(&other.member)) {
             wrong(format!("[{section}] '{own}' must not use '{package}'"));
-        }
-        let network = features.iter().find(|feature| NETWORK.contains(feature));
-        if let Some(feature) = network.filter(|_| package == PROTOCOL && WITHOUT_NET.contains(&rule.member)) {
-            wrong(format!("[{section}] '{own}' must not turn on the feature '{feature}' of '{PROTOCOL}'"));
         }
         if is_one_of(package, BASELINES) && !matches!(rule.member, "bench" | "functions" | "cache") {
             wrong(format!("[{section}] '{package}' is a baseline: only 'bench' may use it"));
@@ -236,14 +225,6 @@ fn check_member(rule: &Rule, file: &str, manifest: &Value, shared: Option<&Value
                     }
                 }
                 Runtime::Never => wrong(format!("[{section}] '{own}' must not use '{package}'")),
-            }
-        }
-    }
-    // The pure half must be there for those who ask for it: no other feature of protocol may pull the network in.
-    if own == PROTOCOL {
-        for feature in NETWORK {
-            for other in features_with(manifest, |item| item == *feature) {
-                wrong(format!("the feature '{other}' turns on '{feature}': crates ask for that by name"));
             }
         }
     }

@@ -11,7 +11,7 @@ const MACRO: &str = "planted_bug";
 /// Folders without product code.
 const NOT_PRODUCT: &[&str] = &["testing/", "ci/", "bench/", "cache/sim/", "edge/sim/"];
 /// Files whose tests change something other than a rule: a device that fails, and a polling interval.
-const TEST_HOOKS: &[&str] = &["tree-config/src/stores/journal/file.rs", "protocol/src/net/tls/renewal.rs"];
+const TEST_HOOKS: &[&str] = &["tree-config/src/stores/journal/file.rs", "protocol/net/src/tls/renewal.rs"];
 /// The feature that turns switches on. Only the macro may test it.
 const FEATURE: &str = "\"planted-bugs\"";
 /// Code that behaves differently in tests, whatever it is called.

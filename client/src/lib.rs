@@ -64,8 +64,8 @@ pub use flexlog_protocol::api::{
 pub use flexlog_protocol::block::{Block, RecordRef};
 pub use flexlog_protocol::ids::ParseSeqNumError;
 #[cfg(feature = "quic")]
-pub use flexlog_protocol::net::quic::{Authority, Connector as QuicConnector, Credentials, CredentialsError};
-pub use flexlog_protocol::net::{ClientConnection, Connect, ConnectError};
+pub use flexlog_net::quic::{Authority, Connector as QuicConnector, Credentials, CredentialsError};
+pub use flexlog_net::{ClientConnection, Connect, ConnectError};
 pub use flexlog_protocol::record::{ParseTraceContextError, TraceContext};
 pub use flexlog_protocol::{
     ClusterId, Color, Compaction, Condition, Epoch, Headers, Labels, Lsn, Position, Record, RecordError, ReplicaId,
@@ -113,8 +113,8 @@ pub mod transport {
         Answer, AppendRequest, Appended, FailureCode, NewColor, Placement, Request, RequestId, Role,
     };
     #[cfg(feature = "quic")]
-    pub use flexlog_protocol::net::quic::certificate::{Certificate, CertificateFault, Moment};
-    pub use flexlog_protocol::net::{Connection, NetError, Receiver, Sender};
+    pub use flexlog_net::quic::certificate::{Certificate, CertificateFault, Moment};
+    pub use flexlog_net::{Connection, NetError, Receiver, Sender};
     pub use flexlog_protocol::wire::{Message, WireError, split_frame};
     pub use flexlog_protocol::{Append, Assign, Extended, Guard, Marks, Note};
 }

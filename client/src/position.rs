@@ -4,7 +4,7 @@
 //! checks catch the rest, such as a position from another cluster, which would make a reader skip records in silence.
 
 use flexlog_protocol::api::{Failure, FailureCode};
-use flexlog_protocol::net::ConnectError;
+use flexlog_net::ConnectError;
 use flexlog_protocol::wire::text::UNKNOWN_POSITION;
 use flexlog_protocol::{Color, SeqNum};
 

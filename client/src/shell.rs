@@ -10,7 +10,7 @@ mod shared;
 mod task;
 mod turns;
 
-use flexlog_protocol::net::Connect;
+use flexlog_net::Connect;
 
 pub use builder::ClientBuilder;
 pub use client::{Client, ColorSpec};

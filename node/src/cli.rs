@@ -158,7 +158,7 @@ pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -
 fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> ExitCode {
     let cli: Cli = variables::parse_from(help::decorate(with_minus(command), flexlog_service::help::width()), words);
     lifecycle::raise_open_file_limit();
-    flexlog_protocol::net::enable_address_cache();
+    flexlog_net::enable_address_cache();
     let (message, code) = match flexlog_console::block_on(start(cli.command)) {
         Ok(()) | Err(Stop::OutputClosed) => return ExitCode::SUCCESS,
         Err(Stop::Told) => return ExitCode::FAILURE,

@@ -1,4 +1,4 @@
-//! The types, wire format and network transports that the other FlexLog crates share.
+//! The types and the wire format that the other FlexLog crates share.
 //!
 //! **This crate is internal:** any release may change it, except for the types that `flexlog-client` re-exports. Their
 //! hidden methods are internal too.
@@ -15,14 +15,7 @@
 //! | the storage traits | [`media`] |
 //! | utilities | [`backoff`], [`checksum`], [`table`], [`tag_map`] |
 //!
-//! **The transports are here too**, because clients and servers both need them. They and the file helpers are behind
-//! features:
-//!
-//! | feature | module | contents |
-//! |---|---|---|
-//! | `net` | `net` | connections over TCP, over shared memory and within a process, on tokio |
-//! | `net` and `quic` | `net::quic` | connections over QUIC, and their TLS certificates |
-//! | `disk` | `disk` | durable files and folders |
+//! The feature `disk` adds the module `disk`, for durable files and folders. The transports are in `flexlog-net`.
 
 #![allow(missing_docs, reason = "the crate is internal")]
 
@@ -50,10 +43,6 @@ pub mod lateness;
 pub mod limits;
 pub mod link;
 pub mod media;
-#[cfg(feature = "net")]
-pub mod net;
-#[cfg(feature = "net")]
-pub mod open_files;
 pub mod peer;
 pub mod probes;
 pub mod quota;
@@ -68,8 +57,6 @@ pub mod topic;
 pub mod transaction;
 pub mod transfer;
 pub mod version;
-#[cfg(feature = "net")]
-pub mod watcher;
 pub mod wire;
 pub mod zone;
 

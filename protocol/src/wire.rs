@@ -36,8 +36,7 @@ use crate::record::RecordError;
 
 pub use capabilities::Capabilities;
 pub use embedded::text;
-#[cfg(feature = "net")]
-pub(crate) use hello::{
+pub use hello::{
     HelloExtras, Offer, Reply, decode_agreement, decode_dialer_hello, decode_reply, encode_agreement, encode_challenge,
     encode_dialer_hello, refusal,
 };

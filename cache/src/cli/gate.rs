@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{Args, value_parser};
 use flexlog_cache::site::{Grant, Jwks, Jwt};
-use flexlog_protocol::net::pem::read_pem;
+use flexlog_net::pem::read_pem;
 
 use crate::{Outcome, unreadable};
 

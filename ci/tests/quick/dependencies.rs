@@ -19,8 +19,8 @@ const UNSAFE_CODE: &[&str] = &[
     "node/src/huge_pages.rs",
     "node/tests/long/serve/instances/guest.rs",
     "protocol/src/checksum.rs",
-    "protocol/src/net/presence.rs",
-    "protocol/src/net/shm/ring.rs",
+    "protocol/net/src/presence.rs",
+    "protocol/net/src/shm/ring.rs",
     "protocol/src/disk.rs",
     "storage-pm/src/device/sigbus.rs",
     "storage-pm/src/device/mmap.rs",
@@ -166,7 +166,7 @@ fn tree_with(file: &str, text: &str) -> TempDir {
     };
     let members = MEMBERS.map(|member| format!("\"{member}\"")).join(", ");
     let shared = "tokio = \"1\"\nstore = { package = \"rocksdb\", version = \"1\" }\n\
-                  loud = { package = \"flexlog-protocol\", path = \"protocol\", features = [\"net\"] }\n";
+                  loud = { package = \"flexlog-net\", path = \"protocol/net\" }\n";
     put("Cargo.toml", &format!("[workspace]\nmembers = [{members}]\n[workspace.dependencies]\n{shared}"));
     for member in MEMBERS {
         let package = if member == "bench" { "bench".to_owned() } else { format!("flexlog-{member}") };
@@ -192,15 +192,12 @@ fn planted_dependencies_are_caught() {
         ("protocol", "[dependencies]\nflexlog-tree-config.workspace = true"),
         ("protocol", "[dependencies]\nserde = \"1\"\ntokio = \"1\""),
         (
-            "protocol",
-            "[features]\nnet = []\nother = [\"dep:tokio\"]\n[dependencies]\ntokio = { version = \"1\", optional = true }",
+            "tree-config",
+            "[features]\nother = [\"dep:tokio\"]\n[dependencies]\ntokio = { version = \"1\", optional = true }",
         ),
-        ("protocol", "[features]\nnet = []\ndefault = [\"net\"]"),
-        ("protocol", "[features]\nquic = []\ndefault = [\"quic\"]"),
         ("tree-config", "[dependencies]\nflexlog-storage-pm.workspace = true"),
         ("tree-config", "[dependencies]\ntokio = { workspace = true }"),
-        ("tree-config", "[dependencies]\nflexlog-protocol = { workspace = true, features = [\"net\"] }"),
-        ("tree-config", "[dependencies]\nflexlog-protocol = { workspace = true, features = [\"quic\"] }"),
+        ("tree-config", "[dependencies]\nflexlog-net.workspace = true"),
         ("storage-pm", "[dependencies]\nflexlog-tree-config.workspace = true"),
         ("storage-pm", "[dev-dependencies]\nflexlog-replica.workspace = true"),
         ("storage-pm", "[dependencies]\ntokio = \"1\""),
@@ -218,6 +215,7 @@ fn planted_dependencies_are_caught() {
         ("client", "[dependencies]\nrocksdb = \"1\""),
         ("node", "[dependencies]\nstore.workspace = true"),
         ("sim", "[dependencies]\ntokio = \"1\""),
+        ("sim", "[dependencies]\nflexlog-net.workspace = true"),
         ("model", "[dependencies]\nflexlog-sequencer.workspace = true"),
         ("model", "[dependencies]\nflexlog-protocol.workspace = true"),
         ("ci", "[dev-dependencies]\nflexlog-node.workspace = true"),
@@ -234,17 +232,13 @@ fn planted_dependencies_are_caught() {
 fn dependencies_that_are_allowed_are_let_pass() {
     for (member, text) in [
         (
-            "protocol",
-            "[features]\nnet = [\"dep:tokio\"]\n[dependencies]\ntokio = { version = \"1\", optional = true }\n[dev-dependencies]\ntokio = \"1\"",
-        ),
-        (
             "tree-config",
             "[features]\ndefault = [\"embedded\"]\nembedded = [\"dep:tokio\"]\n[dependencies]\nflexlog-protocol.workspace = true\ntokio = { workspace = true, optional = true }",
         ),
         ("sequencer", "[dependencies]\nflexlog-protocol.workspace = true\nflexlog-tree-config.workspace = true"),
         (
             "client",
-            "[dependencies]\nflexlog-protocol = { workspace = true, features = [\"net\"] }\ntokio = \"1\"\nrand = \"1\"",
+            "[dependencies]\nflexlog-net.workspace = true\ntokio = \"1\"\nrand = \"1\"",
         ),
         ("sim", "[dependencies]\nflexlog-replica.workspace = true\nflexlog-storage-pm.workspace = true\nrand = \"1\""),
         ("bench", "[dependencies]\nflexlog-node.workspace = true\nstore.workspace = true\ntokio = \"1\""),
@@ -307,8 +301,8 @@ fn planted_words_in_cores_are_caught() {
         }
         // The same is nobody's business outside of the cores.
         for file in [
-            "protocol/src/net.rs",
-            "protocol/src/net/tcp.rs",
+            "protocol/src/disk.rs",
+            "protocol/net/src/tcp.rs",
             "tree-config/src/stores/journal/mod.rs",
             "node/src/main.rs",
             "client/src/shell.rs",
@@ -318,7 +312,7 @@ fn planted_words_in_cores_are_caught() {
         }
     }
     // A name that only begins like a backend's is none.
-    assert_eq!(core_findings("protocol/src/network.rs", "use std::fs;").len(), 1);
+    assert_eq!(core_findings("protocol/src/diskette.rs", "use std::fs;").len(), 1);
 }
 
 #[test]

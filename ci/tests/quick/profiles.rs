@@ -17,7 +17,7 @@ fn crates_that_handle_records_keep_the_highest_level() {
     let manifest: toml::Value = toml::from_str(include_str!("../../../Cargo.toml")).unwrap();
     let release = &manifest["profile"]["release"];
     assert!(release.get("opt-level").is_none(), "lower the level of single crates in [profile.release.package]");
-    let ours = ["protocol", "sequencer", "replica", "storage-pm", "engine", "server", "client", "http", "kafka"];
+    let ours = ["protocol", "net", "sequencer", "replica", "storage-pm", "engine", "server", "client", "http", "kafka"];
     let ours = ours.map(|name| format!("flexlog-{name}"));
     for name in ours.iter().map(String::as_str).chain(["*", "bytes", "prost", "ring", "rustls", "tokio"]) {
         assert!(release["package"].get(name).is_none(), "remove `{name}` from [profile.release.package]");

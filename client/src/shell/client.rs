@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request, RequestId, RetentionChange, Status};
-use flexlog_protocol::net::ConnectError;
+use flexlog_net::ConnectError;
 use flexlog_protocol::{ClusterId, Labels, SeqNum};
 
 use super::{ClientBuilder, Handle};

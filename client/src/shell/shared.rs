@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use flexlog_protocol::api::{Answer, Hello, Request};
-use flexlog_protocol::net::Connect;
+use flexlog_net::Connect;
 use flexlog_protocol::{Color, SeqNum, ShardId, Time};
 
 use super::Dialer;

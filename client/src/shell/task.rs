@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_protocol::net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
+use flexlog_net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
 
 use super::shared::{Link, Shared};
 use crate::access::Secret;

@@ -18,7 +18,7 @@ use flexlog_protocol::api::{
 };
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, NodeConnection, in_process, tcp};
+use flexlog_net::{ClientConnection, Connect, ConnectError, NodeConnection, in_process, tcp};
 use flexlog_protocol::{
     Append, Assign, ClusterId, Color, Condition, Epoch, Lsn, Note, Record, ReplicaId, SeqNum, SessionId, ShardId, Tag,
     Token, View, ViewNumber,
@@ -295,7 +295,7 @@ impl Node {
             if close {
                 let reason = self.state.lock().reason.clone();
                 if let Some(reason) = reason {
-                    flexlog_protocol::net::close(&mut *sender, &mut *receiver, reason).await;
+                    flexlog_net::close(&mut *sender, &mut *receiver, reason).await;
                 }
                 return;
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flexlog_protocol::net::{NetError, Sender};
+use flexlog_net::{NetError, Sender};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

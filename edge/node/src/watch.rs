@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::watcher::{Check, Watcher};
+use flexlog_net::watcher::{Check, Watcher};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

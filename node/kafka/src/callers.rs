@@ -6,7 +6,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use flexlog_client::{Client, Log};
-use flexlog_protocol::open_files;
+use flexlog_net::open_files;
 use flexlog_service::share::{Pool, Reservation, Share};
 use tokio::sync::{Mutex, OnceCell};
 

@@ -13,7 +13,7 @@ use flexlog_client::{Block, Client, Record};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::fuzz::{number, records};
-use flexlog_protocol::net::in_process;
+use flexlog_net::in_process;
 
 use crate::api::{APIS, Key, Request};
 use crate::batch::{Batch, Codec, Compression, Draft, Run};

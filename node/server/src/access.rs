@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use flexlog_client::ClientBuilder;
 pub(crate) use flexlog_engine::access::{buckets, caller, lanes, refusal, requirement, tag_shares};
-use flexlog_protocol::net::in_process::Connector;
+use flexlog_net::in_process::Connector;
 use flexlog_tree_config::access::{self, AccessMode, Change, Policy};
 use flexlog_tree_config::operations::OperationError;
 use flexlog_tree_config::{Event, Metadata, Value};

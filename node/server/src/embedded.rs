@@ -23,7 +23,7 @@ use std::thread;
 use flexlog_admin::control::Control;
 use flexlog_client::{Client, StatusError};
 use flexlog_engine::standby::CandidateConfig;
-use flexlog_protocol::net::in_process::{self, Connector};
+use flexlog_net::in_process::{self, Connector};
 use flexlog_protocol::{ClusterId, ShardId, limits};
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::topology::DEFAULT_DETECT_MS;

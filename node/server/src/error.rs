@@ -40,7 +40,7 @@ pub enum StartError {
     /// The certificates of this process cannot be used.
     #[cfg(feature = "quic")]
     #[error(transparent)]
-    Credentials(#[from] flexlog_protocol::net::quic::CredentialsError),
+    Credentials(#[from] flexlog_net::quic::CredentialsError),
     /// The topology does not match this process.
     #[error("{0}")]
     Topology(String),

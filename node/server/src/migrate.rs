@@ -49,7 +49,7 @@ mod cluster {
     use std::collections::BTreeMap;
     use std::time::Duration;
 
-    use flexlog_protocol::net::ConnectError;
+    use flexlog_net::ConnectError;
     use futures::future::join_all;
     use tokio::time::{sleep, timeout};
 

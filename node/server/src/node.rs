@@ -48,7 +48,7 @@ use flexlog_client::{Client, ClientBuilder, ConnectError, Dialer as _};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::disk::space::Space;
-use flexlog_protocol::net::{in_process, resolve};
+use flexlog_net::{in_process, resolve};
 use flexlog_tree_config::access::AccessMode;
 use flexlog_tree_config::nodes::{self, Node, NodeState};
 use flexlog_tree_config::operations::Tree;

@@ -1,7 +1,7 @@
 //! The expiry of the certificates of this process's HTTP and Kafka ports.
 
 #[cfg(all(feature = "http", feature = "quic"))]
-use flexlog_protocol::net::tls::certificate::{Certificate, Moment};
+use flexlog_net::tls::certificate::{Certificate, Moment};
 
 const DAY_SECS: i64 = 86_400;
 

@@ -276,7 +276,7 @@ impl<'a> Process<'a> {
             topology::Transport::Tcp => Transport::Tcp,
             #[cfg(feature = "quic")]
             topology::Transport::Quic { certificates } => {
-                let credentials = flexlog_protocol::net::tls::Credentials::load(certificates, &name)?;
+                let credentials = flexlog_net::tls::Credentials::load(certificates, &name)?;
                 if topology.is_tls_over_tcp() { Transport::Tls(credentials) } else { Transport::Quic(credentials) }
             }
             #[cfg(not(feature = "quic"))]

@@ -14,14 +14,14 @@ use async_trait::async_trait;
 use flexlog_client::{ClientConnection, Connect, Dialer};
 use flexlog_protocol::address;
 use flexlog_protocol::api::Hello;
-use flexlog_protocol::net::{Accepted, ConnectError, Connection, Shown, shm, tcp};
+use flexlog_net::{Accepted, ConnectError, Connection, Shown, shm, tcp};
 use flexlog_protocol::wire::Message;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 #[cfg(feature = "quic")]
-use flexlog_protocol::net::quic;
+use flexlog_net::quic;
 #[cfg(feature = "quic")]
-use flexlog_protocol::net::tls::{self, ClientCertificate, Credentials, CredentialsError};
+use flexlog_net::tls::{self, ClientCertificate, Credentials, CredentialsError};
 
 use crate::access::secret::NodeKey;
 use crate::error::StartError;

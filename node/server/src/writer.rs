@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use flexlog_protocol::net::{NetError, Sender};
+use flexlog_net::{NetError, Sender};
 use tokio::sync::Notify;
 
 /// The sending half of a connection; empty while it is in use or there is no connection.

@@ -8,10 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use flexlog_protocol::net::pem::read_pem;
-use flexlog_protocol::net::tls::Credentials;
-use flexlog_protocol::net::tls::certificate::{Certificate, Moment};
-use flexlog_protocol::net::tls::credentials::{CA_FILE, check_name, read_certificate};
+use flexlog_net::pem::read_pem;
+use flexlog_net::tls::Credentials;
+use flexlog_net::tls::certificate::{Certificate, Moment};
+use flexlog_net::tls::credentials::{CA_FILE, check_name, read_certificate};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _,

@@ -86,7 +86,7 @@ fn processes(topology: &Topology) -> Vec<(String, Vec<String>)> {
 /// Lists all missing certificates before anything starts. An invalid certificate is an error.
 #[cfg(feature = "quic")]
 pub(super) fn missing_certificates(topology: &Topology, certificates: &Path) -> Result<Vec<String>, Stop> {
-    use flexlog_protocol::net::quic::{Credentials, CredentialsError};
+    use flexlog_net::quic::{Credentials, CredentialsError};
 
     let mut missing = Vec::new();
     for (name, _) in processes(topology) {

@@ -20,7 +20,7 @@ use flexlog_client::{Client, ClientBuilder, ConnectError};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::address::split;
 use flexlog_protocol::api::{Status, TreeInfo};
-use flexlog_protocol::net::NetError;
+use flexlog_net::NetError;
 use flexlog_tree_config::topology::Topology;
 use tokio::time::{sleep, timeout};
 

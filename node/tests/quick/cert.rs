@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use flexlog_protocol::net::quic::Credentials;
+use flexlog_net::quic::Credentials;
 use flexlog_testkit::{Server, binary, free_addresses, json_lines, memory_folder, run, text};
 
 /// Runs `flexlog cert` with these words and `--dir folder`; gives how it ended and what it said.
@@ -63,7 +63,7 @@ fn a_ca_issues_certificates_that_nodes_load() {
     let client = Credentials::load(&certs, "client").unwrap();
     assert_eq!(client.certificate().hosts, ["localhost", "127.0.0.1", "::1"]);
     let days = |credentials: &Credentials| {
-        (credentials.certificate().until.0 - flexlog_protocol::net::quic::certificate::Moment::now().0) / 86_400
+        (credentials.certificate().until.0 - flexlog_net::quic::certificate::Moment::now().0) / 86_400
     };
     assert!((364..=365).contains(&days(&client)), "{}", days(&client));
 
@@ -97,7 +97,7 @@ fn nothing_is_overwritten_unasked() {
     assert_ne!(fs::read(certs.join("a.key")).unwrap(), before);
     let a = Credentials::load(certs, "a").unwrap();
     assert_eq!(a.certificate().hosts, ["db1"], "renewed for the same hosts");
-    let ca = flexlog_protocol::net::quic::credentials::read_certificate(certs, "ca").unwrap();
+    let ca = flexlog_net::quic::credentials::read_certificate(certs, "ca").unwrap();
     assert_eq!(a.certificate().until, ca.until, "never longer than the CA");
     assert_eq!(fs::metadata(certs.join("a.key")).unwrap().permissions().mode() & 0o777, 0o600);
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flexlog_protocol::api::{
     Answer, AppendRequest, ColorInfo, Failure, Hello, NewColor, Placement, Request, Retention, RetentionChange, Role,
 };
-use flexlog_protocol::net::{ClientConnection, Connect};
+use flexlog_net::{ClientConnection, Connect};
 use flexlog_protocol::transfer::{Ask, Command, Finish};
 use flexlog_protocol::{
     Append, Assign, ClusterId, Color, Condition, Epoch, Note, Record, SeqNum, SessionId, ShardId, Tag, Token, limits,

@@ -49,34 +49,33 @@ pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
 }
 
 /// The fields of a dialer's hello that [`Hello`] lacks.
-pub(crate) struct HelloExtras {
+pub struct HelloExtras {
     /// Empty from a node. Only between it and a node of 0.1.3, the key itself.
-    pub(crate) node_key: Option<Bytes>,
-    pub(crate) offer: Option<Offer>,
+    pub node_key: Option<Bytes>,
+    pub offer: Option<Offer>,
     /// The server's name in the dialed address.
-    pub(crate) server: String,
+    pub server: String,
     /// The dialer's capabilities. Once decoded, only those that this program has too.
-    pub(crate) capabilities: Capabilities,
+    pub capabilities: Capabilities,
 }
 
 /// A node's offer to prove its cluster's key.
-pub(crate) struct Offer {
-    pub(crate) nonce: Bytes,
+pub struct Offer {
+    pub nonce: Bytes,
     /// The socket address that the dialer has connected to.
-    pub(crate) dialed: String,
+    pub dialed: String,
 }
 
 /// The answer to a dialer's hello.
-pub(crate) enum Reply {
+pub enum Reply {
     /// The end of the handshake, with the agreed capabilities.
     Welcome(Welcome, Capabilities),
     /// The request for the proof that the dialer has offered.
-    #[cfg_attr(not(feature = "net"), expect(dead_code, reason = "only a transport offers a proof"))]
     Challenge { is_forwarded: bool },
 }
 
 /// Like [`encode_hello`], with the dialer's fields.
-pub(crate) fn encode_dialer_hello(hello: &Hello, extras: HelloExtras, out: &mut BytesMut) {
+pub fn encode_dialer_hello(hello: &Hello, extras: HelloExtras, out: &mut BytesMut) {
     let HelloExtras { node_key, offer, server, capabilities } = extras;
     let (nonce, dialed) = offer.map(|offer| (offer.nonce, offer.dialed)).unwrap_or_default();
     frame(&proto::Hello { node_key, nonce, dialed, server: Some(server), ..to_proto(hello, capabilities) }, out);
@@ -91,7 +90,7 @@ pub fn decode_hello(frame: Bytes) -> Result<Hello, WireError> {
 }
 
 /// Like [`decode_hello`], with the dialer's fields.
-pub(crate) fn decode_dialer_hello(frame: Bytes) -> Result<(Hello, HelloExtras), WireError> {
+pub fn decode_dialer_hello(frame: Bytes) -> Result<(Hello, HelloExtras), WireError> {
     let hello = proto::Hello::decode(frame)?;
     let capabilities = Capabilities::from_bits(hello.capabilities);
     let theirs = from_proto(&hello)?;
@@ -103,8 +102,7 @@ pub(crate) fn decode_dialer_hello(frame: Bytes) -> Result<(Hello, HelloExtras), 
 }
 
 /// Appends a frame with a [challenge](Reply::Challenge) to `out`.
-#[cfg(feature = "net")]
-pub(crate) fn encode_challenge(nonce: Bytes, is_forwarded: bool, out: &mut BytesMut) {
+pub fn encode_challenge(nonce: Bytes, is_forwarded: bool, out: &mut BytesMut) {
     let kind = proto::welcome::Kind::Challenge(proto::Challenge { nonce, is_forwarded });
     frame(&proto::Welcome { kind: Some(kind), code: 0 }, out);
 }
@@ -116,7 +114,7 @@ pub fn encode_welcome(welcome: &Welcome, out: &mut BytesMut) {
 }
 
 /// Like [`encode_welcome`], with the agreed capabilities.
-pub(crate) fn encode_agreement(welcome: &Welcome, agreed: Capabilities, out: &mut BytesMut) {
+pub fn encode_agreement(welcome: &Welcome, agreed: Capabilities, out: &mut BytesMut) {
     use proto::welcome::Kind;
     let (kind, code) = match welcome {
         Welcome::Accepted(hello) => (Kind::Accepted(to_proto(hello, agreed)), 0),
@@ -134,7 +132,7 @@ pub fn decode_welcome(frame: Bytes) -> Result<Welcome, WireError> {
 }
 
 /// Like [`decode_welcome`], with the agreed capabilities.
-pub(crate) fn decode_agreement(frame: Bytes) -> Result<(Welcome, Capabilities), WireError> {
+pub fn decode_agreement(frame: Bytes) -> Result<(Welcome, Capabilities), WireError> {
     match decode_reply(frame)? {
         Reply::Welcome(welcome, agreed) => Ok((welcome, agreed)),
         Reply::Challenge { .. } => Err(WireError::Malformed("the handshake asks for a proof that was not offered")),
@@ -142,7 +140,7 @@ pub(crate) fn decode_agreement(frame: Bytes) -> Result<(Welcome, Capabilities), 
 }
 
 /// Like [`decode_agreement`], for a dialer that has offered a proof.
-pub(crate) fn decode_reply(frame: Bytes) -> Result<Reply, WireError> {
+pub fn decode_reply(frame: Bytes) -> Result<Reply, WireError> {
     use proto::welcome::Kind;
     match proto::Welcome::decode(frame)?.kind {
         Some(Kind::Accepted(hello)) => {
@@ -161,7 +159,7 @@ pub fn mismatch(mine: &Hello, theirs: &Hello) -> Option<String> {
 }
 
 /// Like [`mismatch`], for a peer that has named these capabilities.
-pub(crate) fn refusal(mine: &Hello, theirs: &Hello, capabilities: Capabilities) -> Option<String> {
+pub fn refusal(mine: &Hello, theirs: &Hello, capabilities: Capabilities) -> Option<String> {
     let (me, them) = match (mine.role, theirs.role) {
         (Role::Client, _) => ("this client", "the node"),
         (Role::Node | Role::Metadata, Role::Client) => ("this node", "the client"),

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::net::pem::read_pem;
+use flexlog_net::pem::read_pem;
 use flexlog_protocol::small_file::secret_path;
-use flexlog_protocol::watcher::{Check, Watcher};
+use flexlog_net::watcher::{Check, Watcher};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::small_file;
-use flexlog_protocol::watcher::{Check, Watcher};
+use flexlog_net::watcher::{Check, Watcher};
 use parking_lot::Mutex;
 
 use super::key::{KeyError, KeySet, parse_secret_or_pem};

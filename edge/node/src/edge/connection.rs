@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flexlog_edge::message::Answer;
-use flexlog_protocol::net::Receiver;
+use flexlog_net::Receiver;
 
 use super::Link;
 use crate::net::{AdminRequest, Frame, FromPrimary, Report, ToPrimary, Transport};

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use flexlog_protocol::net::pem::read_pem;
+use flexlog_net::pem::read_pem;
 use flexlog_protocol::small_file::secret_path;
 use rustls::CertificateError;
 

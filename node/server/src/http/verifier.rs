@@ -2,7 +2,7 @@
 
 use flexlog_client::{Client, ClientBuilder};
 use flexlog_http::Problem;
-use flexlog_protocol::net::in_process::Connector;
+use flexlog_net::in_process::Connector;
 use tokio::sync::OnceCell;
 
 use crate::metrics::Monitoring;

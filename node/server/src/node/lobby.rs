@@ -13,7 +13,7 @@ use flexlog_admin::health::LOBBY;
 use flexlog_admin::node::NodeList;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
 use flexlog_protocol::api::{Answer, Failure, Hello, Request, Role, Status};
-use flexlog_protocol::net::{self, NetError, NodeClaim, NodeConnection, Shown};
+use flexlog_net::{self as net, NetError, NodeClaim, NodeConnection, Shown};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 

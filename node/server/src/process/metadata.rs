@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_protocol::api::{Hello, Role};
-use flexlog_protocol::net::{ConnectError, Shown};
+use flexlog_net::{ConnectError, Shown};
 use flexlog_tree_config::operations;
 use flexlog_tree_config::raft::{FoundError, Host, Locator};
 use flexlog_tree_config::record::Voter;

@@ -1,5 +1,5 @@
 //! Connections between nodes that have a shared key instead of certificates: the algorithms of their
-//! [proofs](flexlog_protocol::net::proof), and what a dialer does with a peer that gives none.
+//! [proofs](flexlog_net::proof), and what a dialer does with a peer that gives none.
 
 use std::io;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Hello, Role};
-use flexlog_protocol::net::proof::{Cipher, Proof, SharedKey, TAG_BYTES};
-use flexlog_protocol::net::{ConnectError, Connection, tcp};
+use flexlog_net::proof::{Cipher, Proof, SharedKey, TAG_BYTES};
+use flexlog_net::{ConnectError, Connection, tcp};
 use flexlog_protocol::wire::Message;
 use flexlog_protocol::wire::text::is_cluster_mismatch;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};

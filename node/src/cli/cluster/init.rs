@@ -8,7 +8,7 @@ use flexlog_admin::node::Founded;
 use flexlog_admin::{Cluster, Error};
 use flexlog_client::{ClientBuilder, ConnectError, Failure};
 use flexlog_protocol::ClusterId;
-use flexlog_protocol::net::NetError;
+use flexlog_net::NetError;
 use flexlog_service::connect::CONNECT_TIMEOUT;
 use flexlog_tree_config::nodes::{MAX_REPLICAS, MAX_SHARDS, Settings};
 use serde_json::json;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flexlog_client::Client;
 use flexlog_http::{Config, Limits, Problem};
-use flexlog_protocol::net::in_process::Connector;
+use flexlog_net::in_process::Connector;
 use flexlog_server::embedded::Embedded;
 use serde_json::Value;
 use tokio::sync::oneshot;

@@ -8,7 +8,7 @@ use std::process::Command;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Answer, Hello, Request};
-use flexlog_protocol::net::tls::{Credentials, connect_via};
+use flexlog_net::tls::{Credentials, connect_via};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::wait::PATIENCE;
 use flexlog_testkit::{binary, outcome, require, turn};

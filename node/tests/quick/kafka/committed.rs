@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use async_trait::async_trait;
 use flexlog_client::transport::{Answer, Connection, NetError, Receiver, Request, Sender};
 use flexlog_client::{Client, ClientConnection, Connect, ConnectError, Hello, ReadOutcome, SeqNum, Tag};
-use flexlog_protocol::net::tcp;
+use flexlog_net::tcp;
 use flexlog_testkit::process::Process;
 use flexlog_testkit::wait::PATIENCE;
 use flexlog_testkit::{http, json_lines, text, until};

@@ -7,7 +7,7 @@ use super::{PATIENCE, UNAUTHENTICATED, User, up};
 use flexlog_client::Credentials;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Answer, Hello, Request};
-use flexlog_protocol::net::quic;
+use flexlog_net::quic;
 use flexlog_testkit::cluster::{Cluster, Plan, make_certificates};
 use flexlog_testkit::process::Process;
 use flexlog_testkit::{On, binary, folder, run, turn};

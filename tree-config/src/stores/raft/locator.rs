@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_protocol::ClusterId;
-use flexlog_protocol::net::{ConnectError, Connection, NetError, Receiver};
+use flexlog_net::{ConnectError, Connection, NetError, Receiver};
 use futures::StreamExt;
 use futures::future::Either;
 use futures::stream::FuturesUnordered;

@@ -2,7 +2,7 @@
 //!
 //! The process that owns the store wraps it in a [`Server`], and calls [`Server::serve`] for each connection. Other
 //! processes use a [`Remote`], which implements [`Metadata`](crate::Metadata). They communicate over framed connections
-//! ([`flexlog_protocol::net`]) on any transport, which the caller provides through [`Dial`]. Both sides need a tokio
+//! ([`flexlog_net`]) on any transport, which the caller provides through [`Dial`]. Both sides need a tokio
 //! runtime with the time driver.
 //!
 //! A [`Remote`] reconnects automatically and keeps the trait's guarantees: a commit whose response was lost is in
@@ -23,7 +23,7 @@ pub use message::{MetadataAnswer, MetadataRequest};
 pub use remote::{Dial, PATIENCE, Remote, dispute};
 pub use server::{Dispute, ServeError, Server};
 
-use flexlog_protocol::net::Connection;
+use flexlog_net::Connection;
 
 use crate::metadata::Revision;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 use flexlog_protocol::ClusterId;
-use flexlog_protocol::net::{Connection, NetError, Receiver};
+use flexlog_net::{Connection, NetError, Receiver};
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flexlog_protocol::api::Hello;
-use flexlog_protocol::net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
+use flexlog_net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
 use flexlog_protocol::wire::Message;
 use flexlog_protocol::{ClusterId, Color};
 use tempfile::TempDir;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use flexlog_engine::OWN;
 use flexlog_protocol::ShardId;
 use flexlog_protocol::api::{Answer, Hello, Request, Role};
-use flexlog_protocol::net::{self, Accepted, NodeClaim, NodeConnection, Shown, in_process};
-use flexlog_protocol::open_files::Reserved;
+use flexlog_net::{self as net, Accepted, NodeClaim, NodeConnection, Shown, in_process};
+use flexlog_net::open_files::Reserved;
 use flexlog_replica::ConnId;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::mpsc;
@@ -150,7 +150,7 @@ pub(crate) async fn next_connection(listener: &Listener) -> (Incoming, Ticket) {
             }
             Err(error) => {
                 // Usually a lack of file descriptors, which may pass as other connections close.
-                let advice = flexlog_protocol::open_files::advice(&error).unwrap_or_default();
+                let advice = flexlog_net::open_files::advice(&error).unwrap_or_default();
                 logging::warn!(%error, advice, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use flexlog_engine::{FULL_BYTES, cost};
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_protocol::net::NetError;
+use flexlog_net::NetError;
 use tokio::sync::Notify;
 
 use crate::metrics::{Meter, Report};

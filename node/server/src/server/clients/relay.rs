@@ -13,7 +13,7 @@ use std::mem;
 use std::rc::Rc;
 
 use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_protocol::net::{Connection, NetError};
+use flexlog_net::{Connection, NetError};
 use flexlog_protocol::{Color, ShardId};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;

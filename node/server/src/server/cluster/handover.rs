@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flexlog_protocol::api::{Hello, Request, Status};
-use flexlog_protocol::net::{Accepted, ClientConnection, NodeConnection, in_process};
+use flexlog_net::{Accepted, ClientConnection, NodeConnection, in_process};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 

@@ -5,7 +5,7 @@
 use std::cell::Cell;
 
 use flexlog_protocol::Time;
-use flexlog_protocol::net::shm;
+use flexlog_net::shm;
 use tokio::sync::Notify;
 
 use crate::logging;

@@ -67,7 +67,7 @@ fn common_names(name: &X509Name<'_>) -> Vec<String> {
 }
 
 /// Replaces control characters and truncates `text`, so that a peer's text is safe for terminals and logs.
-pub(in crate::net) fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '?' } else { c }).take(512).collect()
 }
 

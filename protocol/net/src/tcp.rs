@@ -18,8 +18,8 @@ use super::{
     Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, address, resolver,
     shm,
 };
-use crate::api::Hello;
-use crate::wire::{self, Message};
+use flexlog_protocol::api::Hello;
+use flexlog_protocol::wire::{self, Message};
 
 /// Connects to a node by TCP.
 #[derive(Debug, Clone)]

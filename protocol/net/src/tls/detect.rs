@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use super::credentials::Side;
 use super::{Authority, Credentials, DialFailure, TlsHalves};
-use crate::api::Hello;
-use crate::net::{ClientConnection, Connect, ConnectError, address, quic};
+use flexlog_protocol::api::Hello;
+use crate::{ClientConnection, Connect, ConnectError, address, quic};
 
 /// How long QUIC is tried alone where it worked before.
 const QUIC_HEAD_START: Duration = Duration::from_millis(250);
@@ -22,14 +22,14 @@ const QUIC_GRACE: Duration = Duration::from_secs(1);
 
 /// What a client presents and trusts.
 #[derive(Debug, Clone)]
-pub(in crate::net) enum Identity {
+pub(crate) enum Identity {
     Certificate(Credentials),
     Anonymous(Authority),
 }
 
 impl Identity {
     /// The configuration from the files' current contents.
-    pub(in crate::net) fn side(&self) -> Arc<Side> {
+    pub(crate) fn side(&self) -> Arc<Side> {
         match self {
             Self::Certificate(credentials) => Arc::new(credentials.current().side()),
             Self::Anonymous(authority) => authority.side(),

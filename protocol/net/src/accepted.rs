@@ -10,7 +10,7 @@ use super::tcp::{self, TcpHalves};
 #[cfg(feature = "quic")]
 use super::tls::{self, TlsHalves};
 use super::{Connection, Hello, NetError};
-use crate::wire::Message;
+use flexlog_protocol::wire::Message;
 
 /// An accepted connection whose handshake is complete. The caller chooses the message types from the peer's role.
 pub struct Accepted {

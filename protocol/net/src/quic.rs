@@ -38,8 +38,8 @@ use super::{
     Accepted, CLOSING_TIME, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown,
     address, resolver, tcp,
 };
-use crate::api::Hello;
-use crate::wire::{self, Message};
+use flexlog_protocol::api::Hello;
+use flexlog_protocol::wire::{self, Message};
 
 /// The flow control window: the most bytes in flight or buffered in each direction.
 const WINDOW_BYTES: u32 = 4 << 20;

@@ -9,8 +9,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::buffer::{Buffer, Pool};
-use crate::limits::MAX_FRAME_BYTES;
-use crate::wire::{self, HEADER_BYTES, Message, WireError};
+use flexlog_protocol::limits::MAX_FRAME_BYTES;
+use flexlog_protocol::wire::{self, HEADER_BYTES, Message, WireError};
 
 /// The default read size. It is below the size from which allocators map pages directly.
 const READ_BYTES: usize = 64 << 10;

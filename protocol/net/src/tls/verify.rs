@@ -30,7 +30,7 @@ const MAX_HOSTS: usize = 8;
 
 /// The verifier of server and client certificates against the trusted CAs.
 #[derive(Clone, Debug)]
-pub(in crate::net) struct Trust {
+pub(crate) struct Trust {
     roots: Arc<RootCertStore>,
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
@@ -47,7 +47,7 @@ impl fmt::Display for Trust {
 
 impl Trust {
     /// Trusts certificates that one of `cas` has signed.
-    pub(in crate::net) fn new(cas: &[(CertificateDer<'static>, Certificate)]) -> Result<Arc<Self>, Error> {
+    pub(crate) fn new(cas: &[(CertificateDer<'static>, Certificate)]) -> Result<Arc<Self>, Error> {
         let mut roots = RootCertStore::empty();
         for (der, _) in cas {
             roots.add(der.clone())?;
@@ -63,12 +63,12 @@ impl Trust {
     }
 
     /// Returns a copy that also accepts dialing peers without a certificate.
-    pub(in crate::net) fn lenient(&self) -> Arc<Self> {
+    pub(crate) fn lenient(&self) -> Arc<Self> {
         Arc::new(Self { is_mandatory: false, ..self.clone() })
     }
 
     /// Checks this side's own certificate as a peer would. The error says why it would be refused.
-    pub(in crate::net) fn check(
+    pub(crate) fn check(
         &self,
         own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -297,7 +297,7 @@ pub(super) fn tls_refusal(error: &Error, own: Option<&Certificate>, trust: &Trus
 }
 
 /// Like [`tls_refusal`], for QUIC. `None` if `error` is about something else.
-pub(in crate::net) fn quic_refusal(
+pub(crate) fn quic_refusal(
     error: &ConnectionError,
     own: Option<&Certificate>,
     trust: &Trust,

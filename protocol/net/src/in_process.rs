@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Receiver, Sender};
-use crate::api::Hello;
-use crate::wire;
+use flexlog_protocol::api::Hello;
+use flexlog_protocol::wire;
 
 /// Messages that may wait in each direction of a connection.
 pub const MESSAGES: usize = 1024;

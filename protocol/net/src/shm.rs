@@ -29,7 +29,7 @@ use super::accepted::Stream;
 use super::proof::SharedKey;
 use super::stream::{Halves, Keyed, with_timeout};
 use super::{Accepted, ConnectError, NetError, Shown, resolver, tcp};
-use crate::api::Hello;
+use flexlog_protocol::api::Hello;
 
 /// The environment variable that turns this transport on.
 pub const VARIABLE: &str = "FLEXLOG_SHARED_MEMORY";

@@ -21,7 +21,7 @@ use tokio::task::coop;
 use super::ring::{Ring, Side};
 
 /// One end of a shared-memory ring, as an asynchronous byte stream.
-pub(in crate::net) struct Half {
+pub(crate) struct Half {
     ring: Arc<Ring>,
     side: Side,
     position: u64,

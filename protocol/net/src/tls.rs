@@ -33,8 +33,8 @@ pub use self::detect::{Connector, Dialer};
 use super::accepted::Stream;
 use super::stream::{Halves, with_timeout};
 use super::{Accepted, ConnectError, Connection, NetError, Shown, address, resolver, tcp};
-use crate::api::Hello;
-use crate::wire::Message;
+use flexlog_protocol::api::Hello;
+use flexlog_protocol::wire::Message;
 
 /// The ALPN identifier. It is the same for all protocol versions, which the handshake negotiates.
 pub(super) const ALPN: &[u8] = b"flexlog/1";

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use super::frame::{FrameError, FrameReader, FrameWriter};
 use super::proof::{Direction, Encryption, NodeClaim, Proof, SharedKey, Side, TAG_BYTES, Transcript, put_frame};
 use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender, Shown, address};
-use crate::api::{Hello, Role, Welcome};
-use crate::wire::{self, Capabilities, HEADER_BYTES, HelloExtras, MAX_HANDSHAKE_BYTES, Message, Offer, Reply};
+use flexlog_protocol::api::{Hello, Role, Welcome};
+use flexlog_protocol::wire::{self, Capabilities, HEADER_BYTES, HelloExtras, MAX_HANDSHAKE_BYTES, Message, Offer, Reply};
 
 /// Gives up on a handshake with `address` after `patience`.
 pub(super) async fn with_timeout<T>(
@@ -292,7 +292,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
 
     /// Copies the next frame, if one arrives, without consuming it.
     pub(super) async fn peek(&mut self) -> Option<Bytes> {
-        let frame = self.reader.peek(crate::limits::MAX_FRAME_BYTES).await?;
+        let frame = self.reader.peek(flexlog_protocol::limits::MAX_FRAME_BYTES).await?;
         match &self.encryption {
             Some(encryption) => encryption.received.peek(&frame).ok(),
             None => Some(frame),

@@ -16,9 +16,9 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::timeout;
 
-use crate::net::CLOSING_TIME;
-use crate::net::buffer::{Buffer, Pool};
-use crate::net::tcp::{self, ReadHalf, WriteHalf};
+use crate::CLOSING_TIME;
+use crate::buffer::{Buffer, Pool};
+use crate::tcp::{self, ReadHalf, WriteHalf};
 
 /// The most ciphertext that one system call reads.
 const READ_BYTES: usize = 64 << 10;
@@ -102,7 +102,7 @@ impl io::Read for NoInput {
 ///
 /// The end of the TCP stream counts as the end of the data even without TLS's closing alert, which a killed process
 /// does not send. That is safe because frames carry their length, and no message relies on the stream's end.
-pub(in crate::net) struct Reader {
+pub(crate) struct Reader {
     socket: ReadHalf,
     session: Session,
     /// Ciphertext that rustls has not taken yet.
@@ -164,7 +164,7 @@ impl AsyncRead for Reader {
 }
 
 /// The encrypting half. Written bytes reach the socket with the next write or flush.
-pub(in crate::net) struct Writer {
+pub(crate) struct Writer {
     socket: WriteHalf,
     session: Session,
     /// Ciphertext that the socket has not taken yet.

@@ -34,7 +34,7 @@ impl Authority {
     }
 
     /// Reloads the file. If it is now invalid, falls back to its initial contents.
-    pub(in crate::net) fn side(&self) -> Arc<Side> {
+    pub(crate) fn side(&self) -> Arc<Side> {
         Self::load(&self.file).map(|now| now.loaded).unwrap_or_else(|error| {
             tracing::warn!("keeping the previous CA, since the new file is invalid: {error}");
             Arc::clone(&self.loaded)

@@ -1,18 +1,23 @@
-//! Transports: how two sides of a connection exchange messages.
+//! FlexLog's transports: how two sides of a connection exchange messages.
+//!
+//! **This crate is internal:** any release may change it, except for the types that `flexlog-client` re-exports.
 //!
 //! A [`Connection`] is a [`Sender`] of one message type and a [`Receiver`] of another, so it can be read and written
 //! concurrently. There are five transports: [`tcp`], the encrypted `tls` and `quic` (both behind the feature `quic`),
 //! [`shm`] in place of TCP on one machine, and [`in_process`], which passes messages without encoding them. All begin
-//! with the same handshake ([`Hello`], [`Welcome`](crate::api::Welcome)) and pass the same conformance tests. They need
+//! with the same handshake ([`Hello`], [`Welcome`](flexlog_protocol::api::Welcome)) and pass the same conformance tests. They need
 //! a tokio runtime with its I/O and time drivers enabled. Every dialer accepts a [server address](address).
 //!
 //! Messages arrive once and in order, or the connection ends. Both halves are cancellation safe: the next call sends
 //! the messages that a cancelled [`Sender::send`] had taken, and a cancelled [`Receiver::recv`] loses nothing.
 
+#![allow(missing_docs, reason = "the crate is internal")]
+
 mod accepted;
 mod buffer;
 mod frame;
 pub mod in_process;
+pub mod open_files;
 pub mod pem;
 mod presence;
 pub mod proof;
@@ -24,17 +29,18 @@ mod stream;
 pub mod tcp;
 #[cfg(feature = "quic")]
 pub mod tls;
+pub mod watcher;
 
 use std::io;
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::access::AccessRefusal;
-use crate::address;
-use crate::api::{Answer, FailureCode, Hello, Request};
-use crate::wire::WireError;
-use crate::wire::text::code_of_reason;
+use flexlog_protocol::access::AccessRefusal;
+use flexlog_protocol::address;
+use flexlog_protocol::api::{Answer, FailureCode, Hello, Request};
+use flexlog_protocol::wire::WireError;
+use flexlog_protocol::wire::text::code_of_reason;
 
 pub use accepted::Accepted;
 pub use frame::{FrameReader, FrameWriter};

@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::small_file;
+use flexlog_protocol::small_file;
 
 /// Files that belong together, such as a certificate and its key.
 #[derive(Debug)]

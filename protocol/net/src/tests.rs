@@ -9,11 +9,11 @@ use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use super::*;
-use crate::api::{AppendRequest, Welcome};
-use crate::ids::{ClusterId, Color, ReplicaId, SessionId, ShardId, Token};
-use crate::limits::MAX_FRAME_BYTES;
-use crate::record::{Append, Record};
-use crate::wire;
+use flexlog_protocol::api::{AppendRequest, Welcome};
+use flexlog_protocol::ids::{ClusterId, Color, ReplicaId, SessionId, ShardId, Token};
+use flexlog_protocol::limits::MAX_FRAME_BYTES;
+use flexlog_protocol::record::{Append, Record};
+use flexlog_protocol::wire;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

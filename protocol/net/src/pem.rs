@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::small_file;
+use flexlog_protocol::small_file;
 
 /// Reads a PEM file, and removes what strict parsers refuse: byte order marks, whitespace around lines, and blank
 /// lines.

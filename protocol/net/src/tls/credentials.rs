@@ -20,7 +20,7 @@ use super::certificate::{Certificate, CertificateFault, Moment};
 use super::renewal::Watched;
 use super::verify::Trust;
 use super::{ALPN, ClientCertificate};
-use crate::net::stream::PeerCertificate;
+use crate::stream::PeerCertificate;
 
 /// The file with the certificate of the cluster's CA, in its folder.
 pub const CA_FILE: &str = "ca.pem";
@@ -32,7 +32,7 @@ pub enum CredentialsError {
     #[error("invalid certificate name '{0}': expected letters, digits, '.', '_' and '-', and not '{CA_NAME}'")]
     Name(String),
     /// A file is missing, or cannot be read.
-    #[error("cannot read {}: {source}. {next}", crate::small_file::secret_path(path))]
+    #[error("cannot read {}: {source}. {next}", flexlog_protocol::small_file::secret_path(path))]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -146,10 +146,10 @@ pub(super) struct Parts {
 
 /// The TLS configuration of one side of a connection: its certificate and trusted CAs.
 #[derive(Clone)]
-pub(in crate::net) struct Side {
-    pub(in crate::net) client: Arc<ClientConfig>,
-    pub(in crate::net) own: Option<Certificate>,
-    pub(in crate::net) trust: Arc<Trust>,
+pub(crate) struct Side {
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) own: Option<Certificate>,
+    pub(crate) trust: Arc<Trust>,
 }
 
 impl fmt::Debug for Credentials {
@@ -161,7 +161,7 @@ impl fmt::Debug for Credentials {
 
 /// The cryptography provider.
 #[allow(deprecated, reason = "`ring` has no post-quantum key exchange, but builds with cargo alone")]
-pub(in crate::net) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     // Prefer the suite that is fastest on processors with AES instructions.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -169,11 +169,11 @@ pub(in crate::net) fn provider() -> Arc<CryptoProvider> {
 }
 
 /// Certificates and a key that are parsed, but not yet validated against each other.
-pub(in crate::net) struct Material {
-    pub(in crate::net) cas: Vec<(CertificateDer<'static>, Certificate)>,
-    pub(in crate::net) chain: Vec<CertificateDer<'static>>,
-    pub(in crate::net) own: Certificate,
-    pub(in crate::net) key: PrivateKeyDer<'static>,
+pub(crate) struct Material {
+    pub(crate) cas: Vec<(CertificateDer<'static>, Certificate)>,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    pub(crate) own: Certificate,
+    pub(crate) key: PrivateKeyDer<'static>,
 }
 
 /// The paths of the three files, and the hints for errors about them.
@@ -267,7 +267,7 @@ pub(super) fn read_cas(path: &Path, next: &str) -> Result<Certificates, Credenti
 }
 
 fn read(path: &Path, next: String) -> Result<Vec<u8>, CredentialsError> {
-    let pem = crate::net::pem::read_pem(path);
+    let pem = crate::pem::read_pem(path);
     pem.map(String::into_bytes).map_err(|source| CredentialsError::Unreadable { path: path.to_owned(), source, next })
 }
 
@@ -342,7 +342,7 @@ impl Credentials {
     }
 
     /// Builds credentials without validating `material`. The peer's verifier reports any defect.
-    pub(in crate::net) fn new(material: Material) -> Result<Self, Error> {
+    pub(crate) fn new(material: Material) -> Result<Self, Error> {
         let Material { cas, chain, own, key } = material;
         let trust = Trust::new(&cas)?;
         let secret = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
@@ -355,13 +355,13 @@ impl Credentials {
         Ok(Self { parts: Arc::new(parts), files: None })
     }
 
-    pub(in crate::net) fn side(&self) -> Side {
+    pub(crate) fn side(&self) -> Side {
         let Parts { own, trust, client, .. } = &*self.parts;
         Side { client: client.clone(), own: Some(own.clone()), trust: Arc::clone(trust) }
     }
 
     /// The configuration for accepting FlexLog connections.
-    pub(in crate::net) fn server_config(&self, certificate: ClientCertificate) -> Arc<ServerConfig> {
+    pub(crate) fn server_config(&self, certificate: ClientCertificate) -> Arc<ServerConfig> {
         Arc::clone(match certificate {
             ClientCertificate::Required => &self.parts.server,
             ClientCertificate::Optional => &self.parts.lenient_server,
@@ -369,12 +369,12 @@ impl Credentials {
     }
 
     /// A key that is derived from the private key, for secrets that must survive a restart.
-    pub(in crate::net) fn secret(&self) -> &hmac::Key {
+    pub(crate) fn secret(&self) -> &hmac::Key {
         &self.parts.secret
     }
 
     /// Reads a peer's verified chain, which is empty if it presented none. The error is the reason for a refusal.
-    pub(in crate::net) fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Option<PeerCertificate>, String> {
+    pub(crate) fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Option<PeerCertificate>, String> {
         let Some(leaf) = chain.first() else { return Ok(None) };
         let peer = Certificate::parse(leaf).map_err(|fault| format!("its certificate has no usable name: {fault}"))?;
         // `flexlog cert issue` names the loopback hosts by default, also for clients. So these mark a node only in a

@@ -18,7 +18,7 @@ use std::io;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-use crate::wire::{self, HEADER_BYTES, WireError};
+use flexlog_protocol::wire::{self, HEADER_BYTES, WireError};
 
 /// The bytes that a [`Cipher`] adds to a frame.
 pub const TAG_BYTES: usize = 16;
