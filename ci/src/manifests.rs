@@ -244,7 +244,6 @@ fn dependencies<'a>(manifest: &'a Value, shared: Option<&'a Value>) -> Vec<Depen
                     name,
                     section: format!("{prefix}{section}"),
                     optional: is_set("optional"),
-                    features: strings(value.get("features")).chain(strings(inherited("features"))).collect(),
                 });
             }
         }

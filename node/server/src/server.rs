@@ -45,7 +45,8 @@ use self::clients::control::ControlHandler;
 pub(crate) use self::clients::control::NodeControl;
 #[cfg(feature = "raft")]
 pub(crate) use self::clients::finalizer::processes;
-use self::clients::requests::{Dispatcher, MetadataRequests};
+use self::clients::metadata::MetadataHandler;
+use self::clients::requests::Dispatcher;
 use self::cluster::decisions::Decisions;
 #[cfg(feature = "raft")]
 pub(crate) use self::cluster::dialer::Dialer;
@@ -251,7 +252,7 @@ impl Server {
                 monitor: Rc::clone(&monitor),
                 orphans: Rc::clone(&orphans),
             };
-            let requests = MetadataRequests::new(control, &catalog, &creator, &deleter, &settings, &reporter);
+            let requests = MetadataHandler::new(control, &catalog, &creator, &deleter, &settings, &reporter);
             let auxiliary = Auxiliary::new(aux_bytes);
             let dispatcher = Dispatcher::new(auxiliary, requests, &driver, &catalog, &mode, holder, &rights);
             let dispatcher = Rc::new(dispatcher);

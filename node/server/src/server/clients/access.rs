@@ -8,10 +8,10 @@
 mod backlog;
 mod commands;
 mod delayed;
-mod listings;
 mod quota;
 mod requests;
 mod sessions;
+mod viewer;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -32,6 +32,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 use self::delayed::DelayedRequests;
 use self::quota::TagQuota;
 use self::sessions::Sessions;
+pub(crate) use self::viewer::Viewer;
 use super::connections::Connections;
 use super::requests::{Client, Dispatcher};
 use crate::access::audit::{AuditKey, Outcome, Requester};

@@ -165,7 +165,7 @@ impl ControlHandler {
     }
 
     /// The node whose gateway this server is.
-    fn node(&self) -> Result<Rc<dyn NodeControl>, Failure> {
+    pub(crate) fn node(&self) -> Result<Rc<dyn NodeControl>, Failure> {
         match &*self.mode {
             Mode::Gateway { node, .. } => node.upgrade().ok_or_else(|| Failure::NotReady("it is stopping".to_owned())),
             Mode::Hosted { .. } => {

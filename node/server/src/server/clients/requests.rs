@@ -3,38 +3,28 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::slice;
 use std::sync::Arc;
 
 use flexlog_admin::control::Control;
+use flexlog_protocol::Color;
 use flexlog_protocol::api::{
-    Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, NewColor, Placement, Request, RequestId, Retention,
-    RetentionChange, Status,
+    Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, Request, RequestId, Retention,
 };
-use flexlog_protocol::compaction::POLICY_LABEL;
-use flexlog_protocol::labels::{self, LabelReply, LabelRequest};
+use flexlog_protocol::labels::LabelRequest;
 use flexlog_protocol::limits::MAX_AUX_BYTES;
-use flexlog_protocol::topic::Definition;
-use flexlog_protocol::{Color, Labels};
 use flexlog_replica::ConnId;
-use flexlog_tree_config::ColorRecord;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_local;
 
-use super::access::{ClientAuth, Origin, Rights};
-use super::control::ControlHandler;
+use super::access::{ClientAuth, Origin, Rights, Viewer};
 use super::fence::{ConnectionFences, Fence};
+use super::metadata::{MetadataHandler, metadata_request};
 use super::outbox::Outbox;
 use crate::auxiliary::Auxiliary;
 use crate::server::colors::catalog::{Catalog, NotServed};
-use crate::server::colors::creation::Creator;
-use crate::server::colors::deletion::Deleter;
-use crate::server::colors::labels::{answer_labels, check_change};
-use crate::server::colors::settings::SettingsKeeper;
 use crate::server::driver::Driver;
 use crate::server::mode::Mode;
 use crate::server::position::PositionHolder;
-use crate::server::reports::status::StatusReporter;
 
 /// The most metadata requests that one client may have in flight.
 const MAX_METADATA_REQUESTS: usize = 64;
@@ -67,6 +57,14 @@ impl Client {
         }
     }
 
+    pub(crate) fn on_request(&self, request: &Request) {
+        self.outbox.on_request(request);
+        // An operation is classified once it is decoded.
+        if !matches!(request, Request::Operation { .. }) {
+            self.note_request(matches!(request, Request::Ping { .. }));
+        }
+    }
+
     fn note_request(&self, is_ping: bool) {
         self.only_pings.set(Some(is_ping && self.only_pings.get() != Some(false)));
     }
@@ -77,23 +75,11 @@ impl Client {
     }
 }
 
-/// A request that is answered from the metadata.
-pub(crate) enum MetadataRequest {
-    Lookup { name: String, create: Option<Placement>, retention: RetentionChange },
-    CreateColor(Box<NewColor>),
-    Colors { after: Option<String> },
-    Status,
-    Locate(Color),
-    DeleteColor(Color),
-    Operation(Box<Control>),
-    Labels(LabelRequest),
-}
-
 /// Routes the requests that a client is allowed to make.
 pub(crate) struct Dispatcher {
     auxiliary: RefCell<Auxiliary>,
     creation_permits: Arc<Semaphore>,
-    metadata_requests: Rc<MetadataRequests>,
+    metadata: Rc<MetadataHandler>,
     driver: Rc<Driver>,
     catalog: Rc<Catalog>,
     mode: Rc<Mode>,
@@ -104,7 +90,7 @@ pub(crate) struct Dispatcher {
 impl Dispatcher {
     pub(crate) fn new(
         auxiliary: Auxiliary,
-        metadata_requests: MetadataRequests,
+        metadata: MetadataHandler,
         driver: &Rc<Driver>,
         catalog: &Rc<Catalog>,
         mode: &Rc<Mode>,
@@ -114,7 +100,7 @@ impl Dispatcher {
         Self {
             auxiliary: RefCell::new(auxiliary),
             creation_permits: Arc::new(Semaphore::new(MAX_CREATIONS)),
-            metadata_requests: Rc::new(metadata_requests),
+            metadata: Rc::new(metadata),
             driver: Rc::clone(driver),
             catalog: Rc::clone(catalog),
             mode: Rc::clone(mode),
@@ -127,11 +113,7 @@ impl Dispatcher {
     pub(crate) async fn handle(&self, client: &Rc<Client>, requests: &mut Vec<Request>) {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
-            outbox.on_request(&request);
-            // An operation is classified once it is decoded.
-            if !matches!(request, Request::Operation { .. }) {
-                client.note_request(matches!(request, Request::Ping { .. }));
-            }
+            client.on_request(&request);
             if outbox.is_full() {
                 self.driver.run();
                 outbox.wait_for_space().await;
@@ -146,30 +128,12 @@ impl Dispatcher {
                         self.append_to_checked_colors(client, &request).await;
                     }
                 }
-                Request::Lookup { id, name, create, retention } => {
-                    self.spawn_metadata_request(client, id, MetadataRequest::Lookup { name, create, retention }).await;
-                }
-                Request::CreateColor { id, color } => {
-                    self.spawn_metadata_request(client, id, MetadataRequest::CreateColor(color)).await;
-                }
-                Request::Colors { id, after } => {
-                    self.spawn_metadata_request(client, id, MetadataRequest::Colors { after }).await;
-                }
-                Request::Status { id } => self.spawn_metadata_request(client, id, MetadataRequest::Status).await,
+                metadata_request!(id) => self.ask_metadata(client, id, request, None).await,
                 Request::Ping { id } => {
                     let holder = self.holder.as_deref().is_some_and(PositionHolder::asserts_hold);
                     outbox.send([Answer::Pong { id, holder }]);
                 }
-                Request::Locate { id, color } => {
-                    self.spawn_metadata_request(client, id, MetadataRequest::Locate(color)).await
-                }
-                Request::DeleteColor { id, color } => {
-                    self.spawn_metadata_request(client, id, MetadataRequest::DeleteColor(color)).await;
-                }
-                Request::Labels { id, request } => {
-                    self.spawn_metadata_request(client, id, MetadataRequest::Labels(*request)).await;
-                }
-                Request::Operation { id, json } => self.handle_operation(client, id, Control::decode(&json)).await,
+                Request::Operation { id, json } => self.operate(client, id, Control::decode(&json), None).await,
                 Request::Quota { id, color, request } => {
                     if self.require_color(client, id, color).await {
                         self.rights.answer_quota(client, id, color, request).await;
@@ -245,31 +209,52 @@ impl Dispatcher {
     }
 
     /// Executes a decoded operation, or answers why it could not be decoded.
-    pub(crate) async fn handle_operation(&self, client: &Rc<Client>, id: RequestId, decoded: Result<Control, Failure>) {
+    pub(crate) async fn operate(
+        &self,
+        client: &Rc<Client>,
+        id: RequestId,
+        decoded: Result<Control, Failure>,
+        viewer: Option<Viewer>,
+    ) {
         client.note_request(decoded.as_ref().is_ok_and(Control::is_poll));
-        match decoded {
-            Ok(control) => self.spawn_metadata_request(client, id, MetadataRequest::Operation(Box::new(control))).await,
-            Err(why) => client.outbox.send([Answer::failed(id, why)]),
-        }
+        let control = match decoded {
+            Ok(control) => Box::new(control),
+            Err(why) => return client.outbox.send([Answer::failed(id, why)]),
+        };
+        let metadata = Rc::clone(&self.metadata);
+        let ask = async move |fence: &Fence| {
+            Ok(Answer::Aux { id, value: Some(metadata.operate(fence, *control, viewer.as_ref()).await?) })
+        };
+        self.driver.run();
+        self.spawn_answer(client, id, None, ask).await;
     }
 
-    /// Answers in a task of its own: the metadata may be unreachable, which must not delay later requests.
-    async fn spawn_metadata_request(&self, client: &Rc<Client>, id: RequestId, request: MetadataRequest) {
+    /// Answers a [`metadata_request`].
+    pub(crate) async fn ask_metadata(&self, client: &Rc<Client>, id: RequestId, request: Request, viewer: Option<Viewer>) {
         self.driver.run();
-        let shared = self.is_creation(&request).await.then(|| Arc::clone(&self.creation_permits).try_acquire_owned());
-        let permit = match shared {
-            Some(Ok(permit)) => Ok(permit),
-            _ => Arc::clone(&client.metadata_permits).acquire_owned().await,
+        let is_creation = self.is_creation(&request).await;
+        let permit = is_creation.then(|| Arc::clone(&self.creation_permits).try_acquire_owned().ok()).flatten();
+        let metadata = Rc::clone(&self.metadata);
+        let ask = async move |fence: &Fence| metadata.answer(fence, request, viewer.as_ref()).await;
+        self.spawn_answer(client, id, permit, ask).await;
+    }
+
+    /// Answers in a task of its own: the metadata may be unreachable, which must not delay later requests. Without a
+    /// `permit`, it waits for one of the client's.
+    async fn spawn_answer(
+        &self,
+        client: &Rc<Client>,
+        id: RequestId,
+        permit: Option<OwnedSemaphorePermit>,
+        ask: impl AsyncFnOnce(&Fence) -> Result<Answer, Failure> + 'static,
+    ) {
+        let permit = match permit {
+            Some(permit) => Ok(permit),
+            None => Arc::clone(&client.metadata_permits).acquire_owned().await,
         };
-        // The semaphore is never closed.
-        let Ok(permit) = permit else { return };
-        let rights = Rc::clone(&self.rights);
-        let requests = Rc::clone(&self.metadata_requests);
-        let client = Rc::clone(client);
+        let (client, catalog, mode) = (Rc::clone(client), Rc::clone(&self.catalog), Rc::clone(&self.mode));
         spawn_local(async move {
-            let ControlHandler { catalog, mode, .. } = &requests.control;
-            let ask = async |fence: &Fence| rights.ask_metadata_for(&requests, &client, fence, id, request).await;
-            client.outbox.send([client.fences.answer(catalog, mode, id, ask).await]);
+            client.outbox.send([client.fences.answer(&catalog, &mode, id, ask).await]);
             drop(permit);
         });
     }
@@ -289,13 +274,14 @@ impl Dispatcher {
     }
 
     /// Whether a request would create a color, as far as this process knows.
-    async fn is_creation(&self, request: &MetadataRequest) -> bool {
-        match request {
-            MetadataRequest::Lookup { name, create: Some(_), .. }
-            | MetadataRequest::Labels(LabelRequest::Create { name, .. }) => !self.catalog.has_heard_of(name).await,
-            MetadataRequest::CreateColor(color) => !self.catalog.has_heard_of(&color.name).await,
-            _ => false,
-        }
+    async fn is_creation(&self, request: &Request) -> bool {
+        let name = match request {
+            Request::Lookup { name, create: Some(_), .. } => name,
+            Request::CreateColor { color, .. } => &color.name,
+            Request::Labels { request, .. } if let LabelRequest::Create { name, .. } = &**request => name,
+            _ => return false,
+        };
+        !self.catalog.has_heard_of(name).await
     }
 
     /// Answers a request from this server's memory, or passes it to the engine.
@@ -392,109 +378,5 @@ impl Dispatcher {
 
     async fn check_color(&self, color: Color) -> Result<(), NotServed> {
         if self.knows(color) { Ok(()) } else { self.catalog.check(color, || self.driver.engine().forgettings()).await }
-    }
-}
-
-/// Routes each [`MetadataRequest`] to the part that answers it.
-pub(crate) struct MetadataRequests {
-    control: ControlHandler,
-    catalog: Rc<Catalog>,
-    creator: Rc<Creator>,
-    deleter: Rc<Deleter>,
-    settings: Rc<SettingsKeeper>,
-    reporter: Rc<StatusReporter>,
-}
-
-impl MetadataRequests {
-    pub(crate) fn new(
-        control: ControlHandler,
-        catalog: &Rc<Catalog>,
-        creator: &Rc<Creator>,
-        deleter: &Rc<Deleter>,
-        settings: &Rc<SettingsKeeper>,
-        reporter: &Rc<StatusReporter>,
-    ) -> Self {
-        Self {
-            control,
-            catalog: Rc::clone(catalog),
-            creator: Rc::clone(creator),
-            deleter: Rc::clone(deleter),
-            settings: Rc::clone(settings),
-            reporter: Rc::clone(reporter),
-        }
-    }
-
-    /// Answers a request from the metadata, without regard to rights.
-    pub(crate) async fn ask_metadata(
-        &self,
-        fence: &Fence,
-        id: RequestId,
-        request: MetadataRequest,
-    ) -> Result<Answer, Failure> {
-        Ok(match request {
-            MetadataRequest::Lookup { name, create, retention } => {
-                let definition = Definition { labels: Labels::new(), retention: retention.apply(Retention::default()) };
-                let (mut record, is_new) = self.creator.find_or_create(fence, &name, create, definition, None).await?;
-                if is_new {
-                    self.settings.on_records(slice::from_ref(&record));
-                } else if !retention.is_nothing() {
-                    record = self.settings.set_retention(fence, record.color, retention).await?;
-                    if record.unfinished().is_some() {
-                        self.control.topics.finish(record.color).await?;
-                    }
-                }
-                Answer::Color { id, info: self.catalog.info(record) }
-            }
-            MetadataRequest::CreateColor(color) => self.create_color(fence, id, *color).await?,
-            MetadataRequest::Colors { after } => {
-                Answer::Colors { id, colors: self.catalog.page(after.as_deref()).await? }
-            }
-            MetadataRequest::Status => Answer::Status { id, status: Box::new(self.status().await) },
-            MetadataRequest::Locate(color) => Answer::Color { id, info: self.control.transfers.locate(color).await? },
-            MetadataRequest::DeleteColor(color) => {
-                self.deleter.delete_color(color).await?;
-                Answer::Noted { id, commit: true }
-            }
-            MetadataRequest::Operation(control) => {
-                Answer::Aux { id, value: Some(Box::pin(self.control.execute(fence, *control)).await?) }
-            }
-            MetadataRequest::Labels(request) => {
-                Answer::Labels { id, reply: self.answer_labels(fence, request, |_| true).await? }
-            }
-        })
-    }
-
-    async fn create_color(&self, fence: &Fence, id: RequestId, color: NewColor) -> Result<Answer, Failure> {
-        let NewColor { name, placement, retention, labels, creator } = color;
-        labels::check(&labels)?;
-        check_change(&Labels::new(), &labels)?;
-        let definition = Definition { labels, retention };
-        let (record, _) = self.creator.find_or_create(fence, &name, Some(placement), definition, Some(creator)).await?;
-        if record.creator() != Some(creator) {
-            return Ok(Answer::Color { id, info: self.catalog.info(record) });
-        }
-        self.settings.on_records(slice::from_ref(&record));
-        Ok(Answer::Created { id, info: self.catalog.info(record) })
-    }
-
-    pub(crate) async fn status(&self) -> Status {
-        self.reporter.status().await
-    }
-
-    pub(crate) async fn answer_labels(
-        &self,
-        fence: &Fence,
-        request: LabelRequest,
-        is_visible: impl Fn(&ColorRecord) -> bool,
-    ) -> Result<LabelReply, Failure> {
-        let changes_policy = matches!(&request, LabelRequest::Replace { expected, labels, .. }
-            if expected.get(POLICY_LABEL) != labels.get(POLICY_LABEL));
-        let reply = answer_labels(&self.catalog, &self.creator, fence, request, is_visible).await?;
-        // With several servers, each learns of a change from its metadata watch.
-        self.settings.on_labels(&reply.colors);
-        if changes_policy && let Some((color, _)) = reply.colors.first() {
-            self.control.topics.finish(*color).await?;
-        }
-        Ok(reply)
     }
 }

@@ -17,13 +17,14 @@ use flexlog_tree_config::access::composed;
 
 use super::delayed::{Authorized, Queue};
 use super::sessions::refusals;
-use super::{Decisions, RequestFilter, Rights};
+use super::{Decisions, RequestFilter, Rights, Viewer};
 use crate::access::audit::{AuditKey, Outcome};
 use crate::access::buckets::{Cost, Demand, Kind};
 use crate::access::caller::{Action, Caller};
 use crate::access::lanes::Verdict;
 use crate::access::refusal::Refusal;
 use crate::access::requirement::Requirement;
+use crate::server::clients::metadata::metadata_request;
 use crate::server::clients::requests::{Client, Dispatcher};
 
 /// The most characters of a requested name that go into the audit log and into messages.
@@ -31,7 +32,7 @@ const MAX_NAME_CHARS: usize = 257;
 
 /// The state of checking the requests from one read of a connection.
 struct Admission<'a> {
-    rights: &'a Rights,
+    rights: &'a Rc<Rights>,
     dispatcher: &'a Dispatcher,
     decisions: &'a Decisions,
     client: &'a Rc<Client>,
@@ -268,10 +269,7 @@ impl Admission<'_> {
 
     /// Audits and admits a request that has passed the rate limits.
     async fn admit(&mut self, Authorized { mut request, audit_key, operation }: Authorized) -> Result<(), Failure> {
-        let Some(audit_key) = audit_key else {
-            self.admitted.push(request);
-            return Ok(());
-        };
+        let Some(audit_key) = audit_key else { return self.pass_on(request).await };
         let caller = self.rights.caller(self.client);
         if let Request::Append(request) = &request {
             self.admit_appends(request, &request.appends, &caller, &audit_key);
@@ -281,8 +279,8 @@ impl Admission<'_> {
         self.rights.access.audit.count(audit_key, 1, Cost::NOTHING, detail_of(&request, operation.as_deref()));
         if let (&Request::Operation { id, .. }, Some(decoded)) = (&request, operation) {
             self.flush().await;
-            self.client.outbox.on_request(&request);
-            self.dispatcher.handle_operation(self.client, id, *decoded).await;
+            self.client.on_request(&request);
+            self.dispatcher.operate(self.client, id, *decoded, Some(Viewer::new(self.rights, self.client))).await;
             return Ok(());
         }
         if let Request::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
@@ -292,7 +290,20 @@ impl Admission<'_> {
             self.flush().await;
             *commit = self.decisions.fetch(*decision).await?;
         }
-        self.admitted.push(request);
+        self.pass_on(request).await
+    }
+
+    /// Queues a request for the dispatcher. One for the metadata goes at once, with the filter of its reply.
+    async fn pass_on(&mut self, mut request: Request) -> Result<(), Failure> {
+        let metadata_request!(id) = request else {
+            self.admitted.push(request);
+            return Ok(());
+        };
+        self.flush().await;
+        let mut viewer = Viewer::new(self.rights, self.client);
+        viewer.authorize_creation(&mut request).await?;
+        self.client.on_request(&request);
+        self.dispatcher.ask_metadata(self.client, id, request, Some(viewer)).await;
         Ok(())
     }
 
