@@ -9,12 +9,15 @@
 //! | `quic` | the certificate options of `connect` |
 //! | `http-client` | `http::client` |
 //! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`, `freeze`, `share`; with `cli` also `http::options` |
+//! | `gateway` | `clients` (the pool of clients of the log) |
 //! | `axum` | the conversion of an axum router into a handler for `http::server` |
 //! | `metrics` | `http::metrics` |
 //! | `otlp` | `otlp` (the export of spans) |
 //!
 //! This crate is internal to these programs, and may change in any release.
 
+#[cfg(feature = "gateway")]
+pub mod clients;
 #[cfg(feature = "cli")]
 pub mod connect;
 #[cfg(feature = "cli")]

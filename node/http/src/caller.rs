@@ -1,15 +1,16 @@
 //! A caller stands for all requests with one token, or without any. They share its clients of the log.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use flexlog_client::{Client, Log};
 use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
+use flexlog_service::clients::{Clients, TokenKey};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::idempotency::Keys;
 use crate::names::{Names, SHARED_NAMES};
@@ -45,8 +46,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(PartialEq, Eq, Hash)]
 enum Tenant {
     Principal(String),
-    /// A token's hash, for a node without principals.
-    Token(Option<blake3::Hash>),
+    /// For a node without principals.
+    Token(TokenKey),
 }
 
 /// One principal's part of the port's resources.
@@ -63,8 +64,7 @@ pub(crate) struct Shares {
 
 pub(crate) struct Callers {
     node: Arc<dyn Node>,
-    /// Keyed by the token's hash, so that the timing of a lookup reveals nothing about tokens.
-    known: Cache<Option<blake3::Hash>, Arc<Caller>>,
+    known: Cache<TokenKey, Arc<Caller>>,
     /// These outlive the eviction of a caller, which therefore cannot get a second share.
     shares: Mutex<HashMap<Tenant, Arc<Shares>>>,
     openings: Arc<Semaphore>,
@@ -101,9 +101,8 @@ impl Callers {
             let shares = self.shares_of(token);
             Ok(Arc::new(Caller {
                 reader: Arc::new(Logs::new(client, &shares)),
-                more_readers: tokio::sync::Mutex::default(),
+                clients: Clients::new(FOLLOWERS_PER_CLIENT),
                 waiting_followers: AtomicUsize::new(0),
-                writer: OnceCell::new(),
                 node: Arc::clone(&self.node),
                 token: token.map(str::to_owned),
                 is_used: AtomicBool::new(true),
@@ -117,13 +116,13 @@ impl Callers {
                 keyed_atomic_appends: Semaphore::new(MAX_KEYED_ATOMIC_APPENDS),
             }))
         };
-        let caller = tokio::time::timeout(QUEUE_TIMEOUT, self.known.get_or_insert_async(&key(token), new)).await;
+        let caller = tokio::time::timeout(QUEUE_TIMEOUT, self.known.get_or_insert_async(&TokenKey::new(token), new)).await;
         let caller = caller.map_err(|_| Problem::unavailable("the port has no connection to its node"))?;
         caller.inspect(|caller| caller.is_used.store(true, Ordering::Relaxed))
     }
 
     fn shares_of(&self, token: Option<&str>) -> Arc<Shares> {
-        let tenant = self.node.principal(token).map_or_else(|| Tenant::Token(key(token)), Tenant::Principal);
+        let tenant = self.node.principal(token).map_or_else(|| Tenant::Token(TokenKey::new(token)), Tenant::Principal);
         let new = || {
             Arc::new(Shares {
                 requests: self.requests.share(),
@@ -144,9 +143,10 @@ impl Callers {
     /// Disconnects callers that have been idle since the last call, because a principal's connections are limited.
     pub(crate) fn close_unused(&self) {
         self.known.retain(|_, caller| {
+            caller.clients.close_unused(|_| {});
             let is_busy = Arc::strong_count(caller) > 1;
             let stays = caller.is_used.swap(is_busy, Ordering::Relaxed) || is_busy;
-            if let Some(writer) = caller.writer.get().filter(|_| !stays) {
+            if let Some(writer) = caller.clients.connected_writer().filter(|_| !stays) {
                 tokio::spawn(writer.client.clone().close());
             }
             stays
@@ -155,29 +155,23 @@ impl Callers {
 
     /// Evicts a caller, so that its next request reconnects.
     pub(crate) fn forget(&self, caller: &Caller) {
-        self.known.remove(&key(caller.token.as_deref()));
+        self.known.remove(&TokenKey::new(caller.token.as_deref()));
     }
 
     /// Closes the sessions of all callers.
     pub(crate) async fn close(&self) {
-        let writers = self.known.drain().filter_map(|(_, caller)| Some(caller.writer.get()?.client.clone()));
+        let writers = self.known.drain().filter_map(|(_, caller)| Some(caller.clients.connected_writer()?.client.clone()));
         futures::future::join_all(writers.map(Client::close)).await;
     }
-}
-
-fn key(token: Option<&str>) -> Option<blake3::Hash> {
-    token.map(|token| blake3::hash(token.as_bytes()))
 }
 
 pub(crate) struct Caller {
     /// The client for everything except appends.
     pub(crate) reader: Arc<Logs>,
-    /// The clients of the followers that `reader` has no space for. Each follower holds one reference to its client.
-    more_readers: tokio::sync::Mutex<Vec<Weak<Logs>>>,
+    /// The writer, and the clients of the followers that `reader` has no space for.
+    clients: Clients<Logs>,
     /// The followers whose colors do not exist yet.
     pub(crate) waiting_followers: AtomicUsize,
-    /// A separate client, so that acknowledgements do not queue behind records being read.
-    writer: OnceCell<Logs>,
     pub(crate) node: Arc<dyn Node>,
     pub(crate) token: Option<String>,
     is_used: AtomicBool,
@@ -195,7 +189,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) async fn writer(&self) -> Result<&Logs, Problem> {
-        self.writer.get_or_try_init(|| self.connect()).await
+        self.clients.writer(self.connect()).await
     }
 
     async fn connect(&self) -> Result<Logs, Problem> {
@@ -204,19 +198,10 @@ impl Caller {
 
     /// A client with space for one more follower, which must keep it while it runs.
     pub(crate) async fn reader_for_follower(&self) -> Result<Arc<Logs>, Problem> {
-        let mut more = self.more_readers.lock().await;
         if Arc::strong_count(&self.reader) <= FOLLOWERS_PER_CLIENT {
             return Ok(Arc::clone(&self.reader));
         }
-        more.retain(|logs| logs.strong_count() > 0);
-        if let Some(logs) =
-            more.iter().filter(|logs| logs.strong_count() < FOLLOWERS_PER_CLIENT).find_map(Weak::upgrade)
-        {
-            return Ok(logs);
-        }
-        let logs = Arc::new(self.connect().await?);
-        more.push(Arc::downgrade(&logs));
-        Ok(logs)
+        self.clients.reader(self.connect()).await
     }
 
     pub(crate) fn admits_append(&self, color: &str) -> Result<(), Problem> {

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use flexlog_client::{Client, Log};
 use flexlog_net::open_files;
+use flexlog_service::clients::{Clients, TokenKey};
 use flexlog_service::share::{Pool, Reservation, Share};
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::Mutex;
 
 use crate::Node;
 use crate::error::{Error, Result};
@@ -39,8 +40,7 @@ pub(crate) struct Shares {
 
 pub(crate) struct Callers {
     node: Arc<dyn Node>,
-    /// Keyed by the token's hash, so that the timing of a lookup reveals nothing about tokens.
-    known: RefCell<HashMap<Option<blake3::Hash>, Rc<Caller>>>,
+    known: RefCell<HashMap<TokenKey, Rc<Caller>>>,
     /// By the principal's name, which is empty while rights are off.
     shares: RefCell<HashMap<String, Rc<Shares>>>,
     pools: [Pool; 8],
@@ -78,26 +78,26 @@ impl Callers {
                 token: token.map(str::to_owned),
                 shares: Rc::clone(self.shares.borrow_mut().entry(name).or_insert_with(new_shares)),
                 admitting: Mutex::default(),
-                writer: OnceCell::new(),
-                readers: Mutex::default(),
+                clients: Clients::new(READERS_PER_CLIENT),
             })
         };
-        let key = token.map(|token| blake3::hash(token.as_bytes()));
-        Rc::clone(self.known.borrow_mut().entry(key).or_insert_with(new))
+        Rc::clone(self.known.borrow_mut().entry(TokenKey::new(token)).or_insert_with(new))
     }
 
     /// Disconnects the callers that have no connection, because a principal's connections to the log are limited.
     pub fn close_unused(&self) {
         let mut known = self.known.borrow_mut();
         known.retain(|_, caller| Rc::strong_count(caller) > 1);
-        known.values().for_each(|caller| caller.forget_closed_partitions());
+        for caller in known.values() {
+            caller.clients.close_unused(|logs| logs.known.borrow_mut().retain(|_, (it, _)| it.strong_count() > 0));
+        }
         self.shares.borrow_mut().retain(|_, shares| Rc::strong_count(shares) > 1 || shares.members.is_in_use());
     }
 
     /// Waits for the appends in flight, and closes their sessions.
     pub async fn close(&self) {
         let known = self.known.take();
-        let writers = known.values().filter_map(|caller| Some(caller.writer.get()?.client.clone().close()));
+        let writers = known.values().filter_map(|caller| Some(caller.clients.connected_writer()?.client.clone().close()));
         futures::future::join_all(writers).await;
     }
 }
@@ -135,7 +135,7 @@ impl Logs {
 
 /// The place of one subscription at a client.
 pub(crate) struct ReaderSlot {
-    _client: Rc<Logs>,
+    _client: Arc<Logs>,
     _reserved: Reservation,
 }
 
@@ -145,10 +145,8 @@ pub(crate) struct Caller {
     pub shares: Rc<Shares>,
     /// Held while a produce request passes its rate limits.
     pub admitting: Mutex<()>,
-    /// The client for everything but subscriptions, so that acknowledgements do not queue behind records.
-    writer: OnceCell<Logs>,
-    /// Each is shared by its subscriptions.
-    readers: Mutex<Vec<Rc<Logs>>>,
+    /// The writer serves everything but subscriptions.
+    clients: Clients<Logs>,
 }
 
 impl Caller {
@@ -166,7 +164,7 @@ impl Caller {
     }
 
     async fn writer(&self) -> Result<&Logs> {
-        self.writer.get_or_try_init(|| self.connect()).await
+        self.clients.writer(self.connect()).await
     }
 
     pub async fn client(&self) -> Result<&Client> {
@@ -179,24 +177,7 @@ impl Caller {
 
     /// The partition's log at a client that has room for one more subscription.
     pub async fn reader(&self, partition: &Rc<Partition>, reserved: Reservation) -> Result<(Log, ReaderSlot)> {
-        let mut readers = self.readers.lock().await;
-        let client = match readers.iter().find(|client| Rc::strong_count(client) <= READERS_PER_CLIENT) {
-            Some(client) => Rc::clone(client),
-            None => {
-                let client = Rc::new(self.connect().await?);
-                readers.push(Rc::clone(&client));
-                client
-            }
-        };
-        drop(readers);
+        let client = self.clients.reader(self.connect()).await?;
         Ok((client.open(partition).await?.log.clone(), ReaderSlot { _client: client, _reserved: reserved }))
-    }
-
-    fn forget_closed_partitions(&self) {
-        let Ok(mut readers) = self.readers.try_lock() else { return };
-        readers.retain(|client| Rc::strong_count(client) > 1);
-        for logs in readers.iter().map(Rc::as_ref).chain(self.writer.get()) {
-            logs.known.borrow_mut().retain(|_, (partition, _)| partition.strong_count() > 0);
-        }
     }
 }
