@@ -194,11 +194,17 @@ fn is_of_function(call: &Call, function: &str) -> bool {
     call.init.function == function || target(&call.init).0 == function
 }
 
-impl Engine {
-    pub async fn journal(self: &Arc<Self>, id: Id) -> Result<JournalInfo, CallError> {
-        self.catch_up().await?;
+/// A worker's operations for operators. They keep no state.
+#[derive(Clone, Copy)]
+pub(crate) struct Admin<'a> {
+    pub(super) engine: &'a Arc<Engine>,
+}
+
+impl Admin<'_> {
+    pub async fn journal(self, id: Id) -> Result<JournalInfo, CallError> {
+        self.engine.catch_up().await?;
         let mut info = JournalInfo::default();
-        let journal = Journal::load(self, id).await;
+        let journal = Journal::load(self.engine, id).await;
         let is_complete = journal.as_ref().is_some_and(|journal| !journal.is_lost);
         let has_read_all = is_complete && journal.as_ref().is_some_and(|journal| journal.body.inbox.count == 0);
         if let Some(journal) = journal {
@@ -211,27 +217,27 @@ impl Engine {
                 return Ok(info);
             }
         }
-        if let Some(ended) = self.ended_call(id).await? {
+        if let Some(ended) = self.engine.ended_call(id).await? {
             info.ended = Some(ended.call);
             info.summary = (!is_complete).then_some(ended.timeline);
             info.add(ended.diagnosis);
         }
         if info.result.is_none() {
-            info.result = match self.ended_with(id).await {
+            info.result = match self.engine.ended_with(id).await {
                 Err(CallError::NoCall(_)) if info.ended.is_some() => None,
                 result => result?,
             };
         }
         if !has_read_all {
-            info.unread = self.unread_messages(id).boxed().await.map_err(unreadable)?;
+            info.unread = self.engine.tables.unread_messages(id).boxed().await.map_err(unreadable)?;
             info.warnings.extend(leftovers::warnings(&info.unread));
         }
         Ok(info)
     }
 
     /// As [`JournalInfo::current_stack`], without the cost of describing the call and its operations.
-    pub async fn current_stack(self: &Arc<Self>, call: &CallInfo) -> Option<String> {
-        let mut diagnosis = Journal::load(self, call.id).await?.diagnosis();
+    pub async fn current_stack(self, call: &CallInfo) -> Option<String> {
+        let mut diagnosis = Journal::load(self.engine, call.id).await?.diagnosis();
         match &call.failure {
             Some(failure) => diagnosis.failures.remove(&failure.position?)?.stack,
             None => diagnosis.stack,
@@ -239,25 +245,25 @@ impl Engine {
     }
 
     /// Cancels a call, and fails if it has ended.
-    pub async fn cancel_unfinished(&self, id: Id) -> Result<(), CallError> {
-        if self.signal(id, Event::Cancel).await? { Ok(()) } else { Err(has_ended(id)) }
+    pub async fn cancel_unfinished(self, id: Id) -> Result<(), CallError> {
+        if self.engine.signal(id, Event::Cancel).await? { Ok(()) } else { Err(has_ended(id)) }
     }
 
-    async fn unfinished(self: &Arc<Self>, id: Id) -> Result<Journal, CallError> {
-        self.check_running()?;
-        match Journal::load(self, id).await {
+    async fn unfinished(self, id: Id) -> Result<Journal, CallError> {
+        self.engine.check_running()?;
+        match Journal::load(self.engine, id).await {
             Some(journal) if journal.ended.is_none() => Ok(journal),
-            _ => Err(self.ended_with(id).await.err().unwrap_or_else(|| has_ended(id))),
+            _ => Err(self.engine.ended_with(id).await.err().unwrap_or_else(|| has_ended(id))),
         }
     }
 
-    pub async fn kill(self: &Arc<Self>, id: Id) -> Result<(), CallError> {
+    pub async fn kill(self, id: Id) -> Result<(), CallError> {
         let killed = Err(Error::failed("it was killed"));
         loop {
             let mut journal = self.unfinished(id).await?;
             // The index must know whether its consumer wants a dead letter.
             if journal.head.init.options.is_triggered {
-                self.catch_up().await?;
+                self.engine.catch_up().await?;
             }
             let appended = match journal.ending(killed.clone()).await {
                 Ok(ending) => journal.append(&ending).await,
@@ -266,40 +272,40 @@ impl Engine {
             match appended {
                 // A listing that follows must not show the call.
                 Err(Stop::Ended(answer)) if answer == killed => {
-                    return self.reach(SeqNum::from_raw(journal.body.last)).await;
+                    return self.engine.reach(SeqNum::from_raw(journal.body.last)).await;
                 }
                 Err(Stop::Stuck(why)) => return Err(CallError::Refused(why)),
                 // Its owner keeps appending. A takeover stops that attempt.
-                _ => _ = self.signal(id, Event::Take { owner: self.me, version: None }).await?,
+                _ => _ = self.engine.signal(id, Event::Take { owner: self.engine.me, version: None }).await?,
             }
         }
     }
 
     pub async fn retry(
-        self: &Arc<Self>,
+        self,
         id: Id,
         version: Option<u32>,
         from: Option<(u32, Option<String>)>,
     ) -> Result<(), CallError> {
-        self.catch_up().await?;
+        self.engine.catch_up().await?;
         loop {
             let mut journal = self.unfinished(id).await?;
             let (function, version) =
                 (journal.head.init.function.clone(), version.unwrap_or(journal.head.init.version));
             let conflict = |why| Err(CallError::Conflict(why));
-            if self.with_index(|index| index.server(id, &function, version)).is_none() {
+            if self.engine.with_index(|index| index.server(id, &function, version)).is_none() {
                 return conflict(format!(
                     "no worker serves {function} in version {version}: start one, or name another version"
                 ));
             }
-            let has_waited =
-                journal.is_pinned() || journal.last_answer_time() + super::millis(self.timing.pin) <= self.host.now();
-            let has_owner = self.with_index(|index| index.has_live_owner(&journal.head.init));
+            let has_waited = journal.is_pinned()
+                || journal.last_answer_time() + super::millis(self.engine.timing.pin) <= self.engine.host.now();
+            let has_owner = self.engine.with_index(|index| index.has_live_owner(&journal.head.init));
             if journal.head.stuck.is_none() && has_owner && !has_waited {
                 // Only the same code repeats the unlogged operations, which the journal lacks until its pin.
                 let is_plain = version == journal.head.init.version && from.is_none();
                 match self.next_attempt(id) {
-                    Some(time) if is_plain && time > self.host.now() => {}
+                    Some(time) if is_plain && time > self.engine.host.now() => {}
                     Some(_) if is_plain => {
                         return conflict(format!("call {id} is making its next attempt now: retry it if that fails"));
                     }
@@ -312,7 +318,7 @@ impl Engine {
                 }
             }
             match journal.append(&[journal.entry(Event::Retry { version, from: from.clone() })]).await {
-                Ok(true) => return self.catch_up().await,
+                Ok(true) => return self.engine.catch_up().await,
                 Err(Stop::Stuck(why)) => return Err(CallError::Refused(why)),
                 _ => {}
             }
@@ -320,15 +326,15 @@ impl Engine {
     }
 
     /// See [`CallFailure::next_attempt`]. `None`: the call is not failing.
-    fn next_attempt(&self, id: Id) -> Option<u64> {
-        let state = self.state.lock();
+    fn next_attempt(self, id: Id) -> Option<u64> {
+        let state = self.engine.state.lock();
         let waiting = listing::waiting(&state, id, state.index.call(id)?).into_owned();
         waiting.failure.map(|failure| failure.next_attempt)
     }
 
     /// The unfinished calls of this worker's functions that would be stuck on this version.
-    pub async fn check_version(self: &Arc<Self>, version: u32) -> Result<Vec<Stuck>, CallError> {
-        if !self.served().iter().any(|(_, served)| *served == version) {
+    pub async fn check_version(self, version: u32) -> Result<Vec<Stuck>, CallError> {
+        if !self.engine.handlers.served().iter().any(|(_, served)| *served == version) {
             return Err(CallError::Conflict(format!(
                 "this worker does not serve version {version}: ask one that does"
             )));
@@ -339,11 +345,11 @@ impl Engine {
             if is_delayed {
                 continue;
             }
-            let is_elsewhere = self.is_keyed(&function).is_none()
-                && self.with_index(|index| index.server(id, &function, version)).is_some();
+            let is_elsewhere = self.engine.handlers.is_keyed(&function).is_none()
+                && self.engine.with_index(|index| index.server(id, &function, version)).is_some();
             while !is_elsewhere && let Ok(mut journal) = self.unfinished(id).await {
                 journal.head.init.version = version;
-                let why = match select(Attempt::check(journal).boxed(), self.host.sleep(CHECK_TIME)).await {
+                let why = match select(Attempt::check(journal).boxed(), self.engine.host.sleep(CHECK_TIME)).await {
                     // The call has made progress meanwhile.
                     Either::Left((Err(Stop::Taken), _)) => continue,
                     Either::Left((Err(Stop::Stuck(why)), _)) => why,
@@ -354,17 +360,17 @@ impl Engine {
                 break;
             }
         }
-        self.check_running().map(|()| found)
+        self.engine.check_running().map(|()| found)
     }
 
     /// The metrics in Prometheus' text format.
-    pub fn metrics(&self) -> String {
-        self.with_index(|index| {
-            self.metrics.unfinished.set(index.calls().len() as i64);
-            self.metrics.stuck.set(index.calls().filter(|(_, call)| call.stuck.is_some()).count() as i64);
-            self.metrics.workers.set(index.workers() as i64);
+    pub fn metrics(self) -> String {
+        self.engine.with_index(|index| {
+            self.engine.metrics.unfinished.set(index.calls().len() as i64);
+            self.engine.metrics.stuck.set(index.calls().filter(|(_, call)| call.stuck.is_some()).count() as i64);
+            self.engine.metrics.workers.set(index.workers() as i64);
         });
-        self.metrics.text()
+        self.engine.metrics.text()
     }
 }
 

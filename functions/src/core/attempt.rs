@@ -253,7 +253,7 @@ impl Attempt {
 
     /// Polls the function until it blocks on its operations, or ends.
     async fn run_function(&mut self) -> Result<(), Stop> {
-        let may_start_effects = !self.scheduler.is_dry && !self.engine.is_draining();
+        let may_start_effects = !self.scheduler.is_dry && !self.engine.heartbeat.is_draining();
         let mut is_consulting = false;
         poll_fn(|context| {
             loop {

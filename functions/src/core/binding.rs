@@ -38,17 +38,17 @@ struct Past {
 impl Engine {
     /// Refuses this worker's store if the application has another. With `may_rebuild`, it takes that one's place.
     pub async fn bind_store(&self, is_in_log: bool, may_rebuild: bool) -> Result<(), CallError> {
-        self.check_store().await.map_err(CallError::Stopped)?;
+        self.tables.check_store().await.map_err(CallError::Stopped)?;
         let mut was_used = false;
-        if self.get_any(TABLE, "").await.1 == SeqNum::MIN {
+        if self.tables.get_any(TABLE, "").await.1 == SeqNum::MIN {
             // No version is higher, so the first id stays.
             let kind = if is_in_log { IN_LOG } else { "" };
             let value = Some(format!("\"{kind}{:032x}\"", self.host.random()));
-            self.put(TABLE, "", Cell { value, version: (SeqNum::MAX, u32::MAX), expires: 0 }).await;
+            self.tables.put(TABLE, "", Cell { value, version: (SeqNum::MAX, u32::MAX), expires: 0 }).await;
             was_used = self.past().await.has_floor;
         }
         // After the heartbeats: if their floor was this store's, it shows here.
-        let (cell, floor) = self.get_any(TABLE, "").await;
+        let (cell, floor) = self.tables.get_any(TABLE, "").await;
         let id = cell.and_then(|cell| cell.value);
         loop {
             let bound = self.read_stored(Space::Settings, SETTING).await?;
@@ -85,7 +85,7 @@ impl Engine {
         for _ in 0..ROUNDS {
             let last = self.last_in_index().await;
             self.host.sleep(self.timing.heartbeat * SILENT_BEATS).await;
-            let (modes, later_floor) = self.get_any(MODES, "").await;
+            let (modes, later_floor) = self.tables.get_any(MODES, "").await;
             if later_floor > floor {
                 // The running workers use this one: it was emptied, and they restore it.
                 return None;

@@ -150,14 +150,14 @@ impl Engine {
         if let Some(limits) = self.with_index(|index| index.limits(&function)) {
             options.gates = gates(&limits, &function, key.as_deref(), &input);
         }
-        let newest = self.newest(&function);
+        let newest = self.handlers.newest(&function);
         let has_secret = self.secret().is_some();
         let local = match function.as_str() {
-            AFTER => Some(self.version()),
+            AFTER => Some(self.handlers.version()),
             DEAD_LETTER => Some(DEAD_LETTER_VERSION),
             _ => newest.as_ref().map(|newest| newest.0),
         };
-        let spread = spread || !options.gates.is_empty() || self.is_draining();
+        let spread = spread || !options.gates.is_empty() || self.heartbeat.is_draining();
         let state = self.state.lock();
         let version = local.or_else(|| state.index.newest(&function));
         let is_local = local.is_some() && !spread && state.running.len() < SPREAD_FROM;
@@ -172,14 +172,14 @@ impl Engine {
         if version.is_none() {
             tracing::warn!(%id, function, "a call waits until a worker serves its function");
         }
-        let version = version.unwrap_or_else(|| self.version());
+        let version = version.unwrap_or_else(|| self.handlers.version());
         Init { version, owner, function, key, input, caller: None, is_new: true, options }
     }
 
     /// Checks that a call from outside can be started.
     pub(super) fn check(&self, NewCall { function, key, input, .. }: &NewCall) -> Result<(), CallError> {
         self.check_running()?;
-        if self.is_draining() {
+        if self.heartbeat.is_draining() {
             return Err(CallError::Unavailable("this worker is shutting down: send the call again".to_owned()));
         }
         check_size("its input", key.as_ref().map_or(0, String::len) + input.len())
@@ -195,7 +195,7 @@ impl Engine {
         }
         let refuse = |why: String| Err(CallError::Input { function: function.clone(), why });
         check_readable(input).or_else(refuse)?;
-        let Some((_, handler)) = self.newest(function) else {
+        let Some((_, handler)) = self.handlers.newest(function) else {
             let other = self.with_index(|index| index.newest(function));
             return other.map(|_| ()).ok_or_else(|| CallError::NoFunction(function.clone()));
         };
@@ -287,13 +287,13 @@ impl Engine {
 
     /// The result of a call, if the store has it.
     pub(super) async fn result(&self, id: Id) -> Option<StoredResult> {
-        StoredResult::decode(self.get(RESULTS, &id.to_string(), SeqNum::MIN).await.0?)
+        StoredResult::decode(self.tables.get(RESULTS, &id.to_string(), SeqNum::MIN).await.0?)
     }
 
     /// As [`Engine::result`], with one try; `None` if that fails.
     async fn try_result(&self, id: Id) -> Option<Option<StoredResult>> {
-        let (least, key) = (self.floor(), id.to_string());
-        let lookup = pin!(self.watch(self.store.get(RESULTS, &key)));
+        let (least, key) = (self.tables.floor(), id.to_string());
+        let lookup = pin!(self.tables.health.watch(self.tables.store.get(RESULTS, &key)));
         match select(lookup, self.host.sleep(LOOKUP_TIMEOUT)).await {
             Either::Left((Ok((cell, floor)), _)) if floor >= least => Some(cell.and_then(StoredResult::decode)),
             _ => None,

@@ -73,7 +73,7 @@ impl Collector {
         })??;
         if let Err(error) = self.flush(settled).await {
             self.records = None;
-            self.engine.pause(&error).await;
+            self.engine.tables.health.pause(&error).await;
             return None;
         }
         Some(oldest)
@@ -81,8 +81,8 @@ impl Collector {
 
     /// Moves each key's last value below `settled` into the store.
     async fn flush(&mut self, settled: SeqNum) -> Result<(), StoreError> {
-        let seen = self.engine.floor();
-        let (_, floor) = self.engine.watch(self.engine.store.get(RESULTS, "")).await?;
+        let seen = self.engine.tables.floor();
+        let (_, floor) = self.engine.tables.health.watch(self.engine.tables.store.get(RESULTS, "")).await?;
         if floor < seen {
             let (_, modes) = self.engine.with_index(Index::modes);
             let unlogged = modes
@@ -92,7 +92,7 @@ impl Collector {
             let incomplete_tables: Vec<_> = unlogged.map(|(name, _)| name).collect();
             tracing::error!(%floor, %seen, ?incomplete_tables, "the store has lost writes: those that were logged are restored");
         }
-        self.engine.saw_floor(floor);
+        self.engine.tables.saw_floor(floor);
         if floor != self.floor {
             // Another worker has moved the floor.
             (self.floor, self.records) = (floor, None);
@@ -114,7 +114,7 @@ impl Collector {
                     // Another worker has moved the floor, or the store has lost writes.
                     Some(Followed::Trimmed(_)) => {
                         self.records = None;
-                        if let Err(why) = self.engine.check_store().await {
+                        if let Err(why) = self.engine.tables.check_store().await {
                             self.engine.fail(why);
                         }
                         return Ok(());
@@ -137,12 +137,12 @@ impl Collector {
                 }
             }
             let cells = cells.into_iter().map(|((table, key), cell)| (table, key, cell)).collect();
-            if !self.engine.store.advance(self.floor, to, cells).await? {
+            if !self.engine.tables.store.advance(self.floor, to, cells).await? {
                 self.records = None;
                 return Ok(());
             }
             self.floor = to;
-            self.engine.saw_floor(to);
+            self.engine.tables.saw_floor(to);
         }
         Ok(())
     }

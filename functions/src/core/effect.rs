@@ -183,7 +183,7 @@ impl Tries {
             if !std::mem::take(&mut self.is_started) && !task.pause_before_try(pause, count > 0).await {
                 return Ok(stopped(task, last_error));
             }
-            let in_flight = engine.track_try();
+            let in_flight = engine.heartbeat.track_try();
             count += 1;
             if is_counted {
                 task.record(Progress::Tries { count, not_before: 0 }).await;

@@ -8,18 +8,19 @@ mod parking;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_protocol::{SeqNum, Tag};
 use futures::FutureExt;
 use futures::channel::{mpsc, oneshot};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
+use self::handlers::Served;
 pub(crate) use self::handlers::{Handler, Handlers};
 use self::heartbeat::Heartbeat;
-use super::admin::Stuck;
+use super::admin::{Admin, Stuck};
 use super::attempt::WorkerEvent;
 use super::calling::CallError;
 use super::collect::Collector;
@@ -28,10 +29,11 @@ use super::index::Index;
 use super::lanes::Lanes;
 use super::metrics::Metrics;
 use super::modes::Modes;
-use super::outage::StoreHealth;
+use super::outage::StoreWatch;
 use super::outside::{Host, Last, Log, NotAppended, Store};
 use super::recipients::Recipients;
 use super::record::{Answer, Entry, Id, Summary, WorkerId, tags};
+use super::state::Tables;
 use super::status::Status;
 use crate::Error;
 
@@ -129,21 +131,17 @@ pub(crate) struct Engine {
     pub(super) secret: std::sync::OnceLock<String>,
     pub host: Arc<dyn Host>,
     pub log: Arc<dyn Log>,
-    pub store: Arc<dyn Store>,
+    pub tables: Tables,
+    pub handlers: Served,
+    pub heartbeat: Heartbeat,
     pub timing: Timing,
     pub hazards: Arc<Hazards>,
     pub(super) config: Config,
     pub(super) metrics: Metrics,
     pub(super) state: Mutex<State>,
-    pub(super) store_health: Mutex<StoreHealth>,
     pub(super) lanes: Mutex<Lanes>,
-    handlers: RwLock<Handlers>,
-    heartbeat: Mutex<Heartbeat>,
-    tries_in_flight: AtomicUsize,
     /// The attempts that are writing the snapshot with which they park.
     parking: AtomicUsize,
-    /// The highest floor that any worker has seen.
-    floor: AtomicU64,
 }
 
 impl Engine {
@@ -152,30 +150,29 @@ impl Engine {
         mut config: Config,
         timing: Timing,
     ) -> Result<Arc<Self>, Error> {
+        let metrics = Metrics::new().map_err(Error::of)?;
+        let health = StoreWatch::new(Arc::clone(&host), metrics.store_errors.clone());
         Ok(Arc::new(Self {
             me: WorkerId(host.random()),
             secret: std::sync::OnceLock::new(),
             host,
+            tables: Tables::new(Arc::clone(&log), store, health),
             log,
-            store,
             timing,
             hazards: Arc::new(Hazards::new(config.verifies_replays)),
-            handlers: RwLock::new(std::mem::take(&mut config.handlers)),
+            handlers: Served::new(std::mem::take(&mut config.handlers)),
             config,
-            metrics: Metrics::new().map_err(Error::of)?,
+            metrics,
             state: Mutex::new(State { partial_until: Some(1), ..State::default() }),
-            store_health: Mutex::default(),
             lanes: Mutex::default(),
-            heartbeat: Mutex::default(),
-            tries_in_flight: AtomicUsize::new(0),
+            heartbeat: Heartbeat::default(),
             parking: AtomicUsize::new(0),
-            floor: AtomicU64::new(0),
         }))
     }
 
     /// Starts the worker's tasks. Returns once its index is whole.
     pub async fn launch(self: &Arc<Self>) -> Result<(), CallError> {
-        if let Err(why) = self.check_store().await {
+        if let Err(why) = self.tables.check_store().await {
             self.fail(why);
         }
         self.check_running()?;
@@ -251,12 +248,14 @@ impl Engine {
         self.with_whole_index(|index| (index.call(id)?.anchor() == anchor).then(|| index.modes_at(anchor)))?
     }
 
-    pub(super) fn floor(&self) -> SeqNum {
-        SeqNum::from_raw(self.floor.load(Ordering::Acquire))
+    /// Why the store or the log counts as unavailable.
+    pub fn trouble(&self) -> Option<String> {
+        self.tables.health.store_trouble().or_else(|| self.log_trouble())
     }
 
-    pub(super) fn saw_floor(&self, floor: SeqNum) {
-        self.floor.fetch_max(floor.to_raw(), Ordering::AcqRel);
+    /// The operations for operators.
+    pub fn admin(self: &Arc<Self>) -> Admin<'_> {
+        Admin { engine: self }
     }
 
     /// The registry of the worker's metrics, whose names get the prefix `flexlog_functions_`.

@@ -250,14 +250,14 @@ impl Engine {
     async fn stored_call(&self, id: Id) -> Option<Ended> {
         let pointer = self.cell_of_end(id).await?;
         let key = format!("{}{id}", key_prefix(pointer.expires.checked_sub(RESULT_MILLIS)?));
-        Ended::of_cell(&key, &self.get(ENDED, &key, SeqNum::MIN).await.0?.value?)
+        Ended::of_cell(&key, &self.tables.get(ENDED, &key, SeqNum::MIN).await.0?.value?)
     }
 
     async fn cell_of_end(&self, id: Id) -> Option<Cell> {
         let id = id.to_string();
-        match self.get(RESULTS, &id, SeqNum::MIN).await.0 {
+        match self.tables.get(RESULTS, &id, SeqNum::MIN).await.0 {
             Some(result) => Some(result),
-            None => self.get(CALLEES, &id, SeqNum::MIN).await.0,
+            None => self.tables.get(CALLEES, &id, SeqNum::MIN).await.0,
         }
     }
 

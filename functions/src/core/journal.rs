@@ -112,7 +112,7 @@ impl Journal {
         let (anchor, entry) = entries.next()?;
         let mut journal = Self { has_snapshot: true, ..Self::at(engine, anchor, entry)? };
         if journal.is_pinned() {
-            let json = engine.get(CALLS, &id.to_string(), SeqNum::MIN).await.0.and_then(|cell| cell.value);
+            let json = engine.tables.get(CALLS, &id.to_string(), SeqNum::MIN).await.0.and_then(|cell| cell.value);
             match json.and_then(|json| serde_json::from_str::<Snapshot>(&json).ok()) {
                 Some(body) if body.last >= journal.head.snapshot => {
                     journal.body = Snapshot { last: body.last.max(anchor.to_raw()), ..body }
@@ -356,7 +356,7 @@ impl Journal {
         let json = serde_json::to_string(&self.body).map_err(|error| Stop::Stuck(error.to_string()))?;
         let version = (SeqNum::from_raw(self.body.last), self.body.delivered.len() as u32);
         self.has_snapshot = true;
-        self.engine.put(CALLS, &self.id.to_string(), Cell { value: Some(json), version, expires: 0 }).await;
+        self.engine.tables.put(CALLS, &self.id.to_string(), Cell { value: Some(json), version, expires: 0 }).await;
         Ok(())
     }
 }

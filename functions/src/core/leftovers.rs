@@ -23,11 +23,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::engine::Engine;
 use super::inbox::PUT_BACK;
 use super::journal::{BARRIER, Journal, Stop};
 use super::record::{Entry, Event, Id, Message, Route, Signature, hash};
 use super::signals::delayed_callee;
+use super::state::Tables;
 
 /// The store's table of held messages, which never expire.
 pub(super) const HELD: &str = "flexlog.held";
@@ -151,7 +151,7 @@ impl Journal {
         if self.held.is_none()
             && let Some(name) = self.held_name()
         {
-            self.held = self.engine.read_cell(HELD, &name).await?;
+            self.held = self.engine.tables.read_cell(HELD, &name).await?;
         }
         Ok(&*self.held.get_or_insert_default())
     }
@@ -174,7 +174,8 @@ impl Journal {
         let cell = held_cell(segment.id, segment.start);
         // If another attempt has taken it, this one cannot make the call stuck any more.
         let lost = || Stop::Stuck(format!("the store has lost the message {cell} of {HELD}: restore its backup"));
-        let StoredMessage { number, key, name, value } = self.engine.read_cell(HELD, &cell).await?.ok_or_else(lost)?;
+        let StoredMessage { number, key, name, value } =
+            self.engine.tables.read_cell(HELD, &cell).await?.ok_or_else(lost)?;
         Ok(Some((number, Message { name, value: value.get().to_owned(), key, receipt: None, route: Route::Held })))
     }
 
@@ -249,7 +250,7 @@ impl Journal {
             }
             return Ok(Vec::new());
         }
-        report.dropped = self.engine.report_of(callee).await?.dropped;
+        report.dropped = self.engine.tables.report_of(callee).await?.dropped;
         Ok(missing)
     }
 
@@ -274,7 +275,7 @@ impl Journal {
     }
 }
 
-impl Engine {
+impl Tables {
     async fn read_cell<T: DeserializeOwned>(&self, table: &str, key: &str) -> Result<Option<T>, Stop> {
         let Some(json) = self.read_now(table, key).await? else { return Ok(None) };
         let damaged = |error| Stop::Stuck(format!("{key} of {table} is damaged ({error}): restore a backup"));

@@ -146,7 +146,8 @@ impl Engine {
     }
 
     async fn check_receipt(self: &Arc<Self>, receipt: u128, message: &Message) -> Result<Earlier, CallError> {
-        let Some((number, json)) = self.read_numbered(RECEIPTS, &receipt_name(receipt)).await.map_err(unreadable)?
+        let Some((number, json)) =
+            self.tables.read_numbered(RECEIPTS, &receipt_name(receipt)).await.map_err(unreadable)?
         else {
             return Ok(Earlier::Missing(None));
         };
@@ -162,7 +163,7 @@ impl Engine {
         let Posted::Ended(ended) = self.post(id, message.clone(), None).await? else { return Ok(Earlier::Kept(id)) };
         let was_in_time = self.end_number(ended).await?.is_some_and(|end| number < end);
         planted_bug!(AcceptsAfterEnd => let was_in_time = true);
-        let is_kept = was_in_time && !self.has_dropped(ended, message.key).await.map_err(unreadable)?;
+        let is_kept = was_in_time && !self.tables.has_dropped(ended, message.key).await.map_err(unreadable)?;
         Ok(if is_kept { Earlier::Kept(id) } else { Earlier::Missing(Some(number)) })
     }
 
@@ -249,7 +250,7 @@ impl Engine {
                 Err(NotAppended::Moved) => {}
             }
             let receipt =
-                self.read_numbered(RECEIPTS, name.as_deref().unwrap_or_default()).await.map_err(unreadable)?;
+                self.tables.read_numbered(RECEIPTS, name.as_deref().unwrap_or_default()).await.map_err(unreadable)?;
             if receipt.map(|(number, _)| number) != replaces {
                 return Ok(false);
             }

@@ -105,7 +105,7 @@ impl Engine {
 
     /// Ends the switches in progress, if they are ready.
     pub(super) async fn end_switch(&self) {
-        let floor = self.floor();
+        let floor = self.tables.floor();
         let Some(((number, modes), quiet)) = self.with_whole_index(|index| (index.modes(), index.quiet_since())) else {
             return;
         };

@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::admin::Admin;
 use super::admin::as_text;
 use super::calling::{AFTER, After, CallError, NewCall};
 use super::collect::RESULT_MILLIS;
-use super::engine::Engine;
 use super::journal::{BARRIER, Journal};
 use super::record::{Entry, Event, Id, Init, MAX_VALUE_BYTES, Signature, hash};
 use super::triggers::dead_letter::DEAD_LETTER;
@@ -61,19 +61,24 @@ pub(super) fn keep_input(journal: &Journal) -> Option<Entry> {
     }))
 }
 
-impl Engine {
+impl Admin<'_> {
     /// Starts a call with the function, key and input of a failed one. Its id is derived, so it starts once.
-    pub async fn rerun(&self, id: Id) -> Result<Rerun, CallError> {
+    pub async fn rerun(self, id: Id) -> Result<Rerun, CallError> {
         let refuse = |why: &str| CallError::Conflict(format!("call {id} cannot be run again: {why}"));
-        match self.ended_with(id).await? {
+        match self.engine.ended_with(id).await? {
             None => return Err(refuse("it is unfinished. Use `retry`, or `kill` it first")),
             Some(Ok(_)) => return Err(refuse("it has succeeded. Start a new call")),
             Some(Err(_)) => {}
         }
-        let json = self.read_now(FAILED, &id.to_string()).await.map_err(|_| refuse("its input cannot be read"))?;
+        let json = self
+            .engine
+            .tables
+            .read_now(FAILED, &id.to_string())
+            .await
+            .map_err(|_| refuse("its input cannot be read"))?;
         let failed = json.and_then(|json| serde_json::from_str::<Failed>(&json).ok());
         // Later, the result of an earlier rerun may be gone.
-        let Some(failed) = failed.filter(|failed| self.host.now() < failed.ended + RESULT_MILLIS) else {
+        let Some(failed) = failed.filter(|failed| self.engine.host.now() < failed.ended + RESULT_MILLIS) else {
             return Err(refuse("its input is not kept. If a caller awaited it, rerun that; else start a new call"));
         };
         let Failed { ended, function, key, input, is_triggered } = failed;
@@ -81,10 +86,10 @@ impl Engine {
         // It stays its consumer's call, so a record that crashes again is a dead letter and does not block its key.
         let id = if is_triggered { sibling_id(id, derived) } else { Id(derived) };
         let call = NewCall { id, function, key, input: input.get().to_owned(), trace: None };
-        self.wait_for_parking().await;
-        self.check(&call)?;
-        let mut init = Init { is_new: false, ..self.init(call, None, false) };
+        self.engine.wait_for_parking().await;
+        self.engine.check(&call)?;
+        let mut init = Init { is_new: false, ..self.engine.init(call, None, false) };
         init.options.is_triggered = is_triggered;
-        Ok(Rerun { id, started: self.append_init(id, init).await?.is_now })
+        Ok(Rerun { id, started: self.engine.append_init(id, init).await?.is_now })
     }
 }

@@ -65,12 +65,13 @@ impl Engine {
         let is_wanted = |key: &str| key.starts_with(prefix) && after.is_none_or(|after| key > after);
         loop {
             self.check_running()?;
-            let least = self.floor();
+            let least = self.tables.floor();
             let mut found = BTreeMap::new();
             let mut floor = SeqNum::MAX;
             // A listing begins above a key, so it misses the prefix itself.
             if after.is_none() {
-                let (cell, at) = self.watch(self.store.get(name, prefix)).await.map_err(unavailable)?;
+                let (cell, at) =
+                    self.tables.health.watch(self.tables.store.get(name, prefix)).await.map_err(unavailable)?;
                 found.extend(cell.map(|cell| (prefix.to_owned(), (cell.version.0, cell.value))));
                 floor = at;
             }
@@ -78,7 +79,12 @@ impl Engine {
             let mut rest = limit;
             let end = loop {
                 let count = rest.min(PAGE);
-                let (cells, at) = self.watch(self.store.list(name, &position, count)).await.map_err(unavailable)?;
+                let (cells, at) = self
+                    .tables
+                    .health
+                    .watch(self.tables.store.list(name, &position, count))
+                    .await
+                    .map_err(unavailable)?;
                 floor = floor.min(at);
                 rest -= cells.len();
                 let last =
@@ -136,7 +142,7 @@ impl Engine {
             let (found, end) = match self.range(table, prefix, after.as_deref(), limit + 1, &mut recent).await {
                 Ok(range) => range,
                 Err(CallError::Unavailable(why)) => {
-                    self.pause(&StoreError { store: "a scan".to_owned(), why }).await;
+                    self.tables.health.pause(&StoreError { store: "a scan".to_owned(), why }).await;
                     continue;
                 }
                 Err(_) => return Err(Stop::Taken),

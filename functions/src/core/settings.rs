@@ -59,11 +59,11 @@ impl Engine {
         let number = match self.log.last(&tags::stripe(stripe), SeqNum::MAX).await {
             Last::Record(number, _) => Some(number),
             Last::Trimmed(point) => {
-                self.get(STRIPES, &stripe.to_string(), point.above()).await.0.map(|cell| cell.version.0)
+                self.tables.get(STRIPES, &stripe.to_string(), point.above()).await.0.map(|cell| cell.version.0)
             }
             Last::None => None,
         };
-        let value = self.read_now(space.table(), name).await;
+        let value = self.tables.read_now(space.table(), name).await;
         Ok(Stored { value: value.map_err(|_| CallError::Unavailable(format!("'{name}' cannot be read")))?, number })
     }
 

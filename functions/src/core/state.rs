@@ -1,12 +1,15 @@
 //! Shared state. A key's value is in the log or, below the floor, in the store. The log is read first, because whatever
 //! it no longer has is in the store by then.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
 
-use super::engine::Engine;
 use super::journal::Stop;
-use super::outside::{Cell, Last, StoreError};
+use super::outage::StoreWatch;
+use super::outside::{Cell, Last, Log, Store, StoreError};
 use super::record::{Entry, Event, tags};
 
 /// The store's table of journal snapshots.
@@ -26,7 +29,28 @@ fn written(payload: &[u8]) -> Result<Option<String>, Stop> {
     }
 }
 
-impl Engine {
+/// Reads and writes the cells of all tables.
+pub(crate) struct Tables {
+    log: Arc<dyn Log>,
+    pub store: Arc<dyn Store>,
+    pub health: StoreWatch,
+    /// The highest floor that any worker has seen.
+    floor: AtomicU64,
+}
+
+impl Tables {
+    pub(super) fn new(log: Arc<dyn Log>, store: Arc<dyn Store>, health: StoreWatch) -> Self {
+        Self { log, store, health, floor: AtomicU64::new(0) }
+    }
+
+    pub(super) fn floor(&self) -> SeqNum {
+        SeqNum::from_raw(self.floor.load(Ordering::Acquire))
+    }
+
+    pub(super) fn saw_floor(&self, floor: SeqNum) {
+        self.floor.fetch_max(floor.to_raw(), Ordering::AcqRel);
+    }
+
     /// The value of a key at a read point, in a table whose writes are logged from `from` on.
     pub(super) async fn read_at(
         &self,
@@ -69,26 +93,26 @@ impl Engine {
         let least = least.max(self.floor());
         loop {
             match self.get_any(table, key).await {
-                (_, floor) if floor < least => self.pause(&went_back(floor)).await,
+                (_, floor) if floor < least => self.health.pause(&went_back(floor)).await,
                 found => return found,
             }
         }
     }
 
-    /// As [`Engine::get`], whatever the floor is.
+    /// As [`Self::get`], whatever the floor is.
     pub(super) async fn get_any(&self, table: &str, key: &str) -> (Option<Cell>, SeqNum) {
         loop {
-            match self.watch(self.store.get(table, key)).await {
+            match self.health.watch(self.store.get(table, key)).await {
                 Ok(found) => return found,
-                Err(error) => self.pause(&error).await,
+                Err(error) => self.health.pause(&error).await,
             }
         }
     }
 
     /// Puts a cell, unless the store has a newer one. Waits while the store is unavailable.
     pub(super) async fn put(&self, table: &str, key: &str, cell: Cell) {
-        while let Err(error) = self.watch(self.store.put(table, key, cell.clone())).await {
-            self.pause(&error).await;
+        while let Err(error) = self.health.watch(self.store.put(table, key, cell.clone())).await {
+            self.health.pause(&error).await;
         }
     }
 
@@ -97,7 +121,7 @@ impl Engine {
         let mut cells: Vec<(String, Cell)> = Vec::new();
         loop {
             let after = cells.last().map(|(key, _)| key.clone()).unwrap_or_default();
-            match self.watch(self.store.list(table, &after, PAGE)).await {
+            match self.health.watch(self.store.list(table, &after, PAGE)).await {
                 Ok((page, _)) => {
                     let is_last = page.len() < PAGE;
                     cells.extend(page);
@@ -105,7 +129,7 @@ impl Engine {
                         return cells;
                     }
                 }
-                Err(error) => self.pause(&error).await,
+                Err(error) => self.health.pause(&error).await,
             }
         }
     }

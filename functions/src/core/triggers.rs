@@ -85,7 +85,7 @@ impl Triggers {
     }
 
     fn is_responsible(&self) -> bool {
-        self.engine.is_first() && !self.engine.is_draining()
+        self.engine.is_first() && !self.engine.heartbeat.is_draining()
     }
 
     /// Keeps one task for each definition while this worker is responsible, and none otherwise.

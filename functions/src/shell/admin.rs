@@ -78,9 +78,9 @@ async fn act(
     let engine = &functions.engine;
     let id = id.parse().map_err(bad)?;
     match parsed(action)? {
-        Action::Cancel => engine.cancel_unfinished(id).await?,
-        Action::Kill => engine.kill(id).await?,
-        Action::Rerun => return Ok(Json(engine.rerun(id).await?).into_response()),
+        Action::Cancel => engine.admin().cancel_unfinished(id).await?,
+        Action::Kill => engine.admin().kill(id).await?,
+        Action::Rerun => return Ok(Json(engine.admin().rerun(id).await?).into_response()),
         Action::Retry { from: None, answer: Some(_), .. } => {
             return Err(bad("an answer needs its position: give 'from' too"));
         }
@@ -88,7 +88,7 @@ async fn act(
             if let Some(Err(error)) = answer.as_deref().map(serde_json::from_str::<&RawValue>) {
                 return Err(invalid_json("the answer", &error));
             }
-            engine.retry(id, version, from.map(|from| (from, answer))).await?;
+            engine.admin().retry(id, version, from.map(|from| (from, answer))).await?;
         }
     }
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -165,7 +165,8 @@ async fn switch(
     let engine = &functions.engine;
     let mode = parsed(mode)?;
     let mut patience = Patience::default();
-    let switched = unless(engine.switch(&table, mode), || patience.check(&functions, engine.switch_blocker())).await;
+    let switched =
+        unless(engine.switch(&table, mode), || patience.check(&functions, engine.admin().switch_blocker())).await;
     switched.map_err(|blocker| {
         let why = blocker.explain(blocker.id);
         CallError::Unavailable(format!("the switch of '{table}' is delayed: {why}. Then send the request again"))
@@ -195,7 +196,7 @@ impl Functions {
     /// # Errors
     /// This worker has stopped.
     pub async fn find(&self, query: &CallQuery) -> Result<Vec<CallInfo>, CallError> {
-        self.engine.find(query).await
+        self.engine.admin().find(query).await
     }
 
     /// Searches the calls of all workers that ended in the last day, newest first. One search examines a bounded number
@@ -205,7 +206,7 @@ impl Functions {
     /// This worker has stopped, or the store cannot be read.
     pub async fn ended(&self, search: &Search) -> Result<EndedCalls, CallError> {
         let _slot = self.serving.searches.acquire().await;
-        self.engine.search(search).await
+        self.engine.admin().search(search).await
     }
 
     /// Retries, cancels or kills the unfinished calls that match a filter.
@@ -213,7 +214,7 @@ impl Functions {
     /// # Errors
     /// This worker has stopped. The failures of single calls are in the report.
     pub async fn bulk(&self, bulk: &Bulk) -> Result<BulkReport, CallError> {
-        self.engine.bulk(bulk).await
+        self.engine.admin().bulk(bulk).await
     }
 
     /// The routes for operators, which the command `flexlog-functions` uses. They show inputs and results, and end

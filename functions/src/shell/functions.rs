@@ -185,7 +185,7 @@ impl Functions {
     /// # Errors
     /// [`CallError`]; `Conflict` if it is unfinished, has succeeded, or was awaited by another call.
     pub async fn rerun(&self, id: Id) -> Result<Id, CallError> {
-        Ok(self.engine.rerun(id).await?.id)
+        Ok(self.engine.admin().rerun(id).await?.id)
     }
 
     /// Cancels a call: the operation that it waits for returns [`Error::Cancelled`], and it can undo its work.
@@ -201,7 +201,7 @@ impl Functions {
     /// # Errors
     /// [`CallError`]; `Conflict` if it has ended.
     pub async fn kill(&self, id: Id) -> Result<(), CallError> {
-        self.engine.kill(id).await
+        self.engine.admin().kill(id).await
     }
 
     /// Replays a call that is stuck, has lost its worker, or has waited for a minute, on this version. With `from`, the
@@ -217,7 +217,7 @@ impl Functions {
         from: Option<(u32, Option<serde_json::Value>)>,
     ) -> Result<(), CallError> {
         let from = from.map(|(position, answer)| (position, answer.map(|json| json.to_string())));
-        self.engine.retry(id, Some(version), from).await
+        self.engine.admin().retry(id, Some(version), from).await
     }
 
     /// The unfinished calls of all workers.
@@ -225,7 +225,7 @@ impl Functions {
     /// # Errors
     /// This worker has stopped.
     pub async fn list(&self, filter: Filter) -> Result<Vec<CallInfo>, CallError> {
-        self.engine.list(&filter).await
+        self.engine.admin().list(&filter).await
     }
 
     /// A call's input, operations and result.
@@ -233,7 +233,7 @@ impl Functions {
     /// # Errors
     /// [`CallError`].
     pub async fn journal(&self, id: Id) -> Result<JournalInfo, CallError> {
-        self.engine.journal(id).await
+        self.engine.admin().journal(id).await
     }
 
     /// Replays the unfinished calls on a version that this worker serves, without effects. Returns those that would
@@ -242,7 +242,7 @@ impl Functions {
     /// # Errors
     /// [`CallError`].
     pub async fn check(&self, version: u32) -> Result<Vec<Stuck>, CallError> {
-        let mut stuck = self.engine.check_version(version).await?;
+        let mut stuck = self.engine.admin().check_version(version).await?;
         let independent = self.deployments.functions_of_others(version).map_err(CallError::Conflict)?;
         stuck.retain(|call| !independent.contains(&call.function));
         Ok(stuck)
@@ -251,7 +251,7 @@ impl Functions {
     /// This worker's metrics, in Prometheus' text format.
     #[must_use]
     pub fn metrics(&self) -> String {
-        self.engine.metrics()
+        self.engine.admin().metrics()
     }
 
     /// The current content of a table.

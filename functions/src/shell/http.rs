@@ -115,7 +115,7 @@ async fn begin(functions: &Functions, mut start: Start<()>) -> Result<Listener, 
     let id = start.fix_id();
     match functions.unless_unavailable(start.begin()).await {
         Ok(Err(CallError::NoFunction(function))) => {
-            let known = functions.engine.functions();
+            let known = functions.engine.handlers.functions();
             let guess = nearest(&function, known.keys().map(|name| &**name));
             let guess = guess.map(|guess| format!(" (did you mean {guess}?)")).unwrap_or_default();
             Err(Refusal::new(StatusCode::NOT_FOUND, CallError::NoFunction(function).to_string() + &guess))
@@ -133,7 +133,7 @@ async fn begin(functions: &Functions, mut start: Start<()>) -> Result<Listener, 
 
 /// Refuses a missing or superfluous key, in terms of the path.
 fn check_key(functions: &Functions, function: &str, key: Option<&str>) -> Result<(), Refusal> {
-    match (functions.engine.is_keyed(function), key) {
+    match (functions.engine.handlers.is_keyed(function), key) {
         (Some(true), None) => Err(bad(format!("'{function}' needs a key: POST /{}/KEY", part(function)))),
         (Some(false), Some(key)) => {
             Err(bad(format!("'{function}' has no keys, but the path has '{key}': POST /{}", part(function))))
@@ -186,7 +186,7 @@ async fn cancel(
     let id: Id = path?.0.parse().map_err(bad)?;
     let cancel = async {
         caller.require_for_call(&functions, Action::Call, id).await?;
-        Ok(functions.engine.cancel_unfinished(id).await?)
+        Ok(functions.engine.admin().cancel_unfinished(id).await?)
     };
     caller.received.clone().change(functions.or_unavailable(cancel)).await?;
     Ok(accepted(&functions, id))
@@ -270,7 +270,7 @@ async fn send_signal(
 pub(super) fn recipient_in_path(functions: &Functions, function: String, key: String) -> Result<Recipient, Refusal> {
     match key.parse::<Id>() {
         Ok(id) if function == "calls" => Ok(Recipient::Call(id)),
-        Err(error) if function == "calls" && functions.engine.is_keyed("calls").is_none() => Err(bad(error)),
+        Err(error) if function == "calls" && functions.engine.handlers.is_keyed("calls").is_none() => Err(bad(error)),
         _ => Ok(Recipient::Key { function, key }),
     }
 }
@@ -289,9 +289,10 @@ pub(super) async fn require_for_recipient(
 
 /// Describes the functions that the caller may call.
 async fn describe(State(functions): State<Functions>, caller: Caller) -> Response {
-    let mut served = functions.engine.functions();
+    let mut served = functions.engine.handlers.functions();
     served.retain(|name, _| caller.require_for_function(&functions, Action::Call, name).is_ok());
-    Json(openapi::describe(&served, functions.engine.version(), functions.access.requires_tokens())).into_response()
+    Json(openapi::describe(&served, functions.engine.handlers.version(), functions.access.requires_tokens()))
+        .into_response()
 }
 
 impl Functions {

@@ -194,7 +194,7 @@ impl Functions {
 
     /// Why a load balancer should send calls elsewhere.
     fn unreadiness(&self) -> Option<String> {
-        let draining = || self.engine.is_draining().then(|| "this worker is shutting down".to_owned());
+        let draining = || self.engine.heartbeat.is_draining().then(|| "this worker is shutting down".to_owned());
         self.failure().or_else(draining).or_else(|| self.engine.trouble())
     }
 

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::as_text;
 use super::listing::waiting;
-use crate::core::engine::{Engine, State};
+use crate::core::admin::Admin;
+use crate::core::engine::State;
 use crate::core::index::Call;
 use crate::core::record::Id;
 
@@ -198,28 +199,28 @@ pub(super) fn all(state: &State) -> HashMap<Id, Id> {
     blockers
 }
 
-impl Engine {
+impl Admin<'_> {
     /// The blocker that the call itself is, if it is one.
-    pub fn own_blocker(&self, id: Id) -> Option<Blocker> {
-        own(&self.state.lock(), id)
+    pub fn own_blocker(self, id: Id) -> Option<Blocker> {
+        own(&self.engine.state.lock(), id)
     }
 
     /// Whether other calls can block this one.
-    pub fn depends_on_calls(&self, id: Id) -> bool {
-        self.with_index(|index| {
+    pub fn depends_on_calls(self, id: Id) -> bool {
+        self.engine.with_index(|index| {
             let is_queued = |call| index.key_holder(call).is_some() || index.slot_holders(call).next().is_some();
             index.callees(id).next().is_some() || index.call(id).is_some_and(is_queued)
         })
     }
 
     /// The blocker of each blocked call. A blocker is its own.
-    pub fn blockers(&self) -> HashMap<Id, Id> {
-        all(&self.state.lock())
+    pub fn blockers(self) -> HashMap<Id, Id> {
+        all(&self.engine.state.lock())
     }
 
     /// A call that lacks its worker or its handler, and that a switch of modes in progress must wait for.
-    pub fn switch_blocker(&self) -> Option<Blocker> {
-        let state = self.state.lock();
+    pub fn switch_blocker(self) -> Option<Blocker> {
+        let state = self.engine.state.lock();
         let switch = state.index.switch()?;
         let mut older = state.index.calls().filter(|(_, call)| call.anchor() < switch);
         let (id, _) =

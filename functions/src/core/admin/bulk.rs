@@ -1,14 +1,13 @@
 //! Retries, cancels or kills all unfinished calls that match a filter.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 
 use super::{as_text, is_of_function};
+use crate::core::admin::Admin;
 use crate::core::calling::CallError;
-use crate::core::engine::Engine;
 use crate::core::index::{Call, Index};
 use crate::core::record::Id;
 
@@ -130,10 +129,10 @@ fn select(index: &Index, filter: &BulkFilter) -> Vec<Match> {
     matches
 }
 
-impl Engine {
-    pub async fn bulk(self: &Arc<Self>, bulk: &Bulk) -> Result<BulkReport, CallError> {
-        self.catch_up().await?;
-        let mut matches = self.with_index(|index| select(index, &bulk.filter));
+impl Admin<'_> {
+    pub async fn bulk(self, bulk: &Bulk) -> Result<BulkReport, CallError> {
+        self.engine.catch_up().await?;
+        let mut matches = self.engine.with_index(|index| select(index, &bulk.filter));
         let mut report = BulkReport { matched: matches.len(), ..BulkReport::default() };
         if bulk.dry_run {
             return Ok(report);
@@ -166,11 +165,11 @@ impl Engine {
                 }
             }
         }
-        self.check_running().map(|()| report)
+        self.engine.check_running().map(|()| report)
     }
 
     /// Returns `false` if the call has ended.
-    async fn apply(self: &Arc<Self>, action: BulkAction, id: Id) -> Result<bool, CallError> {
+    async fn apply(self, action: BulkAction, id: Id) -> Result<bool, CallError> {
         let applied = match action {
             BulkAction::Cancel => self.cancel_unfinished(id).await,
             BulkAction::Kill => self.kill(id).await,

@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::blockers::{self, Blocker, BlockerKind};
 use super::{CallFailure, as_text, is_of_function, target};
+use crate::core::admin::Admin;
 use crate::core::calling::CallError;
-use crate::core::engine::{Engine, State};
+use crate::core::engine::State;
 use crate::core::index::Call;
 use crate::core::record::{Id, Waiting, preview};
 
@@ -261,26 +262,26 @@ fn select_calls(state: &State, query: &CallQuery) -> Selection {
     Selection { ids: matches.iter().skip(query.offset).map(|(_, _, id)| *id).collect(), counts, blockers }
 }
 
-impl Engine {
+impl Admin<'_> {
     /// Describes an unfinished call. If it waits for others, this takes a pass over all of them.
-    pub fn info(&self, id: Id) -> Option<CallInfo> {
+    pub fn info(self, id: Id) -> Option<CallInfo> {
         let depends_on_calls = self.depends_on_calls(id);
-        let state = self.state.lock();
+        let state = self.engine.state.lock();
         let call = state.index.call(id)?;
         let blocker = if depends_on_calls { blockers::all(&state).remove(&id) } else { Some(id) };
         Some(info(&state, id, call, blocker))
     }
 
-    pub(crate) async fn select(&self, query: &CallQuery) -> Result<Selection, CallError> {
+    pub(crate) async fn select(self, query: &CallQuery) -> Result<Selection, CallError> {
         // While the log is unreachable, the last known state is listed.
-        select(self.catch_up().boxed(), self.host.sleep(2 * self.timing.heartbeat)).await;
-        self.check_running()?;
-        Ok(select_calls(&self.state.lock(), query))
+        select(self.engine.catch_up().boxed(), self.engine.host.sleep(2 * self.engine.timing.heartbeat)).await;
+        self.engine.check_running()?;
+        Ok(select_calls(&self.engine.state.lock(), query))
     }
 
     /// Describes calls of a selection. Those that have ended since are left out.
-    pub(crate) fn describe(&self, selection: &Selection, ids: &[Id]) -> Vec<CallInfo> {
-        let state = self.state.lock();
+    pub(crate) fn describe(self, selection: &Selection, ids: &[Id]) -> Vec<CallInfo> {
+        let state = self.engine.state.lock();
         let describe = |id: &Id| {
             let blocker = selection.blockers.get(id).unwrap_or(id);
             Some(info(&state, *id, state.index.call(*id)?, Some(*blocker)))
@@ -288,18 +289,18 @@ impl Engine {
         ids.iter().filter_map(describe).collect()
     }
 
-    pub async fn find(&self, query: &CallQuery) -> Result<Vec<CallInfo>, CallError> {
+    pub async fn find(self, query: &CallQuery) -> Result<Vec<CallInfo>, CallError> {
         let selection = self.select(query).await?;
         Ok(self.describe(&selection, &selection.ids))
     }
 
-    pub async fn list(&self, filter: &Filter) -> Result<Vec<CallInfo>, CallError> {
+    pub async fn list(self, filter: &Filter) -> Result<Vec<CallInfo>, CallError> {
         self.find(&filter.clone().into()).await
     }
 
     /// What holds up the calls with these ids. Among keys with equally many calls, that with the oldest counts.
-    pub(crate) fn holdup(&self, ids: RangeInclusive<Id>) -> Option<Holdup> {
-        let state = self.state.lock();
+    pub(crate) fn holdup(self, ids: RangeInclusive<Id>) -> Option<Holdup> {
+        let state = self.engine.state.lock();
         let mut keys: HashMap<Option<&str>, (usize, Id, &Call)> = HashMap::new();
         for (&id, call) in state.index.calls_in(ids) {
             let (calls, oldest_id, oldest) = keys.entry(call.init.key.as_deref()).or_insert((0, id, call));

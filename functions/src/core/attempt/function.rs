@@ -64,7 +64,8 @@ impl Function {
     /// Polls until the function no longer wakes itself.
     pub fn poll(&mut self, journal: &Journal, ctx: &Ctx, task: &Waker) -> Result<Turn, Stop> {
         if matches!(self.state, State::NotStarted) {
-            self.state = State::Running(journal.engine.start(&journal.head.init, &journal.body.input, ctx.clone())?);
+            self.state =
+                State::Running(journal.engine.handlers.start(&journal.head.init, &journal.body.input, ctx.clone())?);
         }
         let waker = Waker::from(Arc::clone(&self.signal));
         while let State::Running(future) = &mut self.state {

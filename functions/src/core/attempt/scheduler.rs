@@ -309,10 +309,10 @@ impl Scheduler {
             let engine = Arc::clone(&self.engine);
             let answer = match request {
                 Request::Read { table, key } => {
-                    engine.count_use(&table, 1, 0);
+                    engine.heartbeat.count_use(&table, 1, 0);
                     let from = SeqNum::from_raw(self.modes.of(&table).from);
                     async move {
-                        let value = engine.read_at(&table, &key, read_point, from).await?;
+                        let value = engine.tables.read_at(&table, &key, read_point, from).await?;
                         #[cfg(test)]
                         crate::core::tests::checker::read(&table, &key, read_point, value.as_deref());
                         Ok(value.map_or_else(null, Ok))
@@ -320,11 +320,11 @@ impl Scheduler {
                     .boxed()
                 }
                 Request::Write { table, key, value } if !self.is_dry => {
-                    engine.count_use(&table, 0, 1);
+                    engine.heartbeat.count_use(&table, 0, 1);
                     let cell = Cell { value, version: (read_point, position + 1), expires: 0 };
                     #[cfg(test)]
                     crate::core::tests::checker::write(self.id, position, cell.version);
-                    async move { engine.put(&table, &key, cell).await }.map(|()| Ok(null())).boxed()
+                    async move { engine.tables.put(&table, &key, cell).await }.map(|()| Ok(null())).boxed()
                 }
                 Request::Invalid(error) => ready(Ok(Err(error))).boxed(),
                 _ => ready(Ok(null())).boxed(),
@@ -344,8 +344,8 @@ impl Scheduler {
             let signature = operation.signature.clone();
             match operation.request {
                 Request::Read { table, key } => {
-                    engine.count_use(&table, 1, 0);
-                    let read = async move { engine.read_now(&table, &key).await };
+                    engine.heartbeat.count_use(&table, 1, 0);
+                    let read = async move { engine.tables.read_now(&table, &key).await };
                     reads.push(read.map_ok(move |value| (position, signature, value.map_or_else(null, Ok))).boxed());
                 }
                 Request::Scan { table, prefix, after, limit } => {
@@ -354,7 +354,7 @@ impl Scheduler {
                     reads.push(scan.map_ok(move |page| (position, signature, page)).boxed());
                 }
                 Request::Write { table, key, value } => {
-                    engine.count_use(&table, 0, 1);
+                    engine.heartbeat.count_use(&table, 0, 1);
                     self.log(Event::Write { position, signature, table: table.into_owned(), key, value });
                 }
                 Request::Call { function, key, input, after, waits } => {

@@ -64,7 +64,7 @@ impl Task {
             if !pause.is_zero() {
                 engine.host.sleep(pause).await;
             }
-            if engine.holds_tries() {
+            if engine.heartbeat.holds_tries() {
                 std::future::pending().await
             }
         };

@@ -42,17 +42,17 @@ impl Engine {
     /// Begins a new index after a trim. The worker meets each unfinished call again, and takes over its own.
     async fn restart_after(&self, point: SeqNum) -> Result<(), String> {
         self.state.lock().partial_until = Some(u64::MAX);
-        self.saw_floor(point.above());
-        let (cell, _) = self.get_any(MODES, "").await;
-        self.check_store().await?;
+        self.tables.saw_floor(point.above());
+        let (cell, _) = self.tables.get_any(MODES, "").await;
+        self.tables.check_store().await?;
         let number = cell.as_ref().map(|cell| cell.version.0);
         let modes = cell.and_then(|cell| cell.value).map(|json| serde_json::from_str(&json)).transpose();
         let modes = modes.map_err(|error| format!("{MODES} in the store is damaged ({error}): restore a backup"))?;
         let mut index = Index::after_trim(number, modes.unwrap_or_default());
-        for (name, cell) in self.cells(Space::Settings.table()).await {
+        for (name, cell) in self.tables.cells(Space::Settings.table()).await {
             index.set(&name, cell.version.0, cell.value);
         }
-        let passes = self.cells(PASSES).await;
+        let passes = self.tables.cells(PASSES).await;
         planted_bug!(ForgetsPasses => let passes = Vec::new());
         for (key, cell) in passes {
             if let Some((queue, at)) = parse_pass(&key).zip(cell.value.and_then(|at| at.parse().ok())) {
@@ -87,7 +87,7 @@ impl Engine {
                 caller.iter().for_each(|(caller, _)| state.notify(*caller, record));
                 state.notify_listeners(id, answer);
             }
-            Event::Init(init) if init.owner == self.me && is_whole && self.serves(init) => {
+            Event::Init(init) if init.owner == self.me && is_whole && self.handlers.serves(init) => {
                 self.begin(state, id, Journal::at(self, number, entry));
             }
             // An operator's request took the call, and may not get to end it.
@@ -98,7 +98,7 @@ impl Engine {
             Event::Mode { .. } => state.notify_of_switch(),
             Event::Set { .. } if is_whole => state.settings_watchers.clear(),
             Event::Beat(beat) => {
-                self.saw_floor(SeqNum::from_raw(beat.floor));
+                self.tables.saw_floor(SeqNum::from_raw(beat.floor));
                 let is_own = beat.worker == self.me;
                 if is_own && !is_whole && state.partial_until <= Some(beat.nth) {
                     state.partial_until = None;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use parking_lot::RwLock;
 
-use super::Engine;
 use crate::Error;
 use crate::core::calling::{AFTER, after, key_mismatch};
 use crate::core::context::Ctx;
@@ -32,16 +32,23 @@ pub(crate) struct Handler {
 /// By name and version.
 pub(crate) type Handlers = BTreeMap<String, BTreeMap<u32, Handler>>;
 
-impl Engine {
+/// A worker's handlers, which may change while it runs.
+pub(crate) struct Served(RwLock<Handlers>);
+
+impl Served {
+    pub(super) fn new(handlers: Handlers) -> Self {
+        Self(RwLock::new(handlers))
+    }
+
     /// Serves a version of a function with this handler, in place of any other. Running attempts continue. Other
     /// workers learn of it by the next heartbeat.
     pub fn register(&self, function: &str, version: u32, handler: Handler) {
-        self.handlers.write().entry(function.to_owned()).or_default().insert(version, handler);
+        self.0.write().entry(function.to_owned()).or_default().insert(version, handler);
     }
 
     /// Stops serving a version of a function. Attempts that are running continue.
     pub fn unregister(&self, function: &str, version: u32) {
-        let mut handlers = self.handlers.write();
+        let mut handlers = self.0.write();
         if handlers.get_mut(function).is_some_and(|versions| versions.remove(&version).is_some() && versions.is_empty())
         {
             handlers.remove(function);
@@ -50,7 +57,7 @@ impl Engine {
 
     /// The functions and versions that this worker serves, sorted.
     pub fn served(&self) -> Vec<(String, u32)> {
-        let handlers = self.handlers.read();
+        let handlers = self.0.read();
         handlers.iter().flat_map(|(name, versions)| versions.keys().map(|version| (name.clone(), *version))).collect()
     }
 
@@ -66,18 +73,18 @@ impl Engine {
 
     /// The newest version of a function that this worker serves.
     pub(in crate::core) fn newest(&self, function: &str) -> Option<(u32, Handler)> {
-        let handlers = self.handlers.read();
+        let handlers = self.0.read();
         handlers.get(function)?.last_key_value().map(|(version, handler)| (*version, handler.clone()))
     }
 
     /// The newest version of any function that this worker serves.
     pub fn version(&self) -> u32 {
-        self.handlers.read().values().filter_map(|versions| versions.keys().next_back()).max().copied().unwrap_or(1)
+        self.0.read().values().filter_map(|versions| versions.keys().next_back()).max().copied().unwrap_or(1)
     }
 
     /// The functions that this worker serves, and whether each is keyed.
     pub fn functions(&self) -> BTreeMap<String, bool> {
-        let handlers = self.handlers.read();
+        let handlers = self.0.read();
         handlers
             .iter()
             .filter_map(|(name, versions)| Some((name.clone(), versions.values().next_back()?.is_keyed)))
@@ -90,7 +97,7 @@ impl Engine {
     }
 
     fn handler(&self, init: &Init) -> Option<Handler> {
-        self.handlers.read().get(&init.function)?.get(&init.version).cloned()
+        self.0.read().get(&init.function)?.get(&init.version).cloned()
     }
 
     pub(super) fn serves(&self, init: &Init) -> bool {

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
 use futures::future::select;
+use parking_lot::Mutex;
 
 use super::{Engine, Running};
 use crate::core::calling::CallError;
@@ -28,7 +29,7 @@ const DRAIN_POLL: Duration = Duration::from_millis(10);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub(super) struct Heartbeat {
+struct State {
     phase: Phase,
     /// No effect begins another try.
     holds_tries: bool,
@@ -39,7 +40,7 @@ pub(super) struct Heartbeat {
 }
 
 /// A try of an effect, which a drain waits for.
-pub(in crate::core) struct TryInFlight<'a>(&'a Engine);
+pub(in crate::core) struct TryInFlight<'a>(&'a Heartbeat);
 
 impl Drop for TryInFlight<'_> {
     fn drop(&mut self) {
@@ -47,14 +48,48 @@ impl Drop for TryInFlight<'_> {
     }
 }
 
+/// What a worker's heartbeats report of itself, and what a drain waits for.
+#[derive(Default)]
+pub(crate) struct Heartbeat {
+    state: Mutex<State>,
+    tries_in_flight: AtomicUsize,
+}
+
+impl Heartbeat {
+    /// Counts operations on a table, if it is in the mode `auto`.
+    pub(in crate::core) fn count_use(&self, table: &str, reads: u64, writes: u64) {
+        if let Some(usage) = self.state.lock().usage.get_mut(table) {
+            *usage = (usage.0 + reads, usage.1 + writes);
+        }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.state.lock().phase
+    }
+
+    /// Whether a drain has begun.
+    pub fn is_draining(&self) -> bool {
+        self.phase() != Phase::Serving
+    }
+
+    pub(in crate::core) fn holds_tries(&self) -> bool {
+        self.state.lock().holds_tries
+    }
+
+    pub(in crate::core) fn track_try(&self) -> TryInFlight<'_> {
+        self.tries_in_flight.fetch_add(1, Ordering::SeqCst);
+        TryInFlight(self)
+    }
+}
+
 impl Engine {
     pub(super) async fn send_heartbeats(self: Arc<Self>) {
-        while self.phase() != Phase::Left {
-            self.heartbeat.lock().pending_since = Some(self.host.now());
+        while self.heartbeat.phase() != Phase::Left {
+            self.heartbeat.state.lock().pending_since = Some(self.host.now());
             if self.beat().await.is_err() {
                 return;
             }
-            self.heartbeat.lock().pending_since = None;
+            self.heartbeat.state.lock().pending_since = None;
             self.host.sleep(self.timing.heartbeat).await;
         }
     }
@@ -73,16 +108,16 @@ impl Engine {
             )
         };
         let measured = measured.into_iter().map(|(name, _)| (name[AUTO.len()..].to_owned(), (0, 0))).collect();
-        let usage = std::mem::replace(&mut self.heartbeat.lock().usage, measured);
+        let usage = std::mem::replace(&mut self.heartbeat.state.lock().usage, measured);
         let used = usage.into_iter().filter(|(_, counts)| *counts != (0, 0));
         let beat = Beat {
             worker: self.me,
             nth,
             alone: self.config.alone,
-            serves: self.announced(),
-            floor: self.floor().to_raw(),
+            serves: self.handlers.announced(),
+            floor: self.tables.floor().to_raw(),
             waits,
-            phase: self.phase(),
+            phase: self.heartbeat.phase(),
             usage: used.map(|(table, (reads, writes))| (table, reads, writes)).collect(),
         };
         self.append(&[Entry { at, id: Id(0), event: Event::Beat(beat) }], None, false).await.map_err(|error| {
@@ -98,16 +133,9 @@ impl Engine {
 
     /// Why the log counts as unavailable: it has not acknowledged a heartbeat for a while.
     pub(in crate::core) fn log_trouble(&self) -> Option<String> {
-        let silence = self.host.now().saturating_sub(self.heartbeat.lock().pending_since?);
+        let silence = self.host.now().saturating_sub(self.heartbeat.state.lock().pending_since?);
         let cause = self.log.last_failure().map(|why| format!(": {why}")).unwrap_or_default();
         (silence >= SILENCE_MILLIS).then(|| format!("the log has taken no append for {} s{cause}", silence / 1000))
-    }
-
-    /// Counts operations on a table, if it is in the mode `auto`.
-    pub(in crate::core) fn count_use(&self, table: &str, reads: u64, writes: u64) {
-        if let Some(usage) = self.heartbeat.lock().usage.get_mut(table) {
-            *usage = (usage.0 + reads, usage.1 + writes);
-        }
     }
 
     /// The reads and writes of a table in the mode `auto`, at all workers, since this worker's index began.
@@ -115,32 +143,14 @@ impl Engine {
         self.with_index(|index| index.usage(table))
     }
 
-    pub(super) fn phase(&self) -> Phase {
-        self.heartbeat.lock().phase
-    }
-
-    /// Whether a drain has begun.
-    pub fn is_draining(&self) -> bool {
-        self.phase() != Phase::Serving
-    }
-
-    pub(in crate::core) fn holds_tries(&self) -> bool {
-        self.heartbeat.lock().holds_tries
-    }
-
-    pub(in crate::core) fn track_try(&self) -> TryInFlight<'_> {
-        self.tries_in_flight.fetch_add(1, Ordering::SeqCst);
-        TryInFlight(self)
-    }
-
     /// Stops taking calls, waits up to `grace` until the running tries of effects are journaled, and hands the
     /// unfinished calls to the other workers. The worker still follows the index, so listeners get their results.
     pub async fn drain(&self, grace: Duration) {
         let began = self.host.now();
-        if self.phase() == Phase::Left {
+        if self.heartbeat.phase() == Phase::Left {
             return;
         }
-        self.heartbeat.lock().phase = Phase::Draining;
+        self.heartbeat.state.lock().phase = Phase::Draining;
         let announce = async || _ = select(pin!(self.announce()), self.host.sleep(ANNOUNCE_TIMEOUT)).await;
         announce().await;
         // An answer may be on its way from one attempt to another, so one quiet moment is not enough.
@@ -149,16 +159,16 @@ impl Engine {
         while quiet < 3 && self.check_running().is_ok() {
             let elapsed = Duration::from_millis(self.host.now().saturating_sub(began));
             if elapsed >= grace {
-                let tries = self.tries_in_flight.load(Ordering::SeqCst);
+                let tries = self.heartbeat.tries_in_flight.load(Ordering::SeqCst);
                 tracing::warn!(tries, "the drain has timed out: other workers repeat the effects that were running");
                 break;
             }
             let is_busy = self.is_busy();
             quiet = if is_busy { 0 } else { quiet + 1 };
-            self.heartbeat.lock().holds_tries |= quiet >= 2 || elapsed >= LAST_TRIES.min(grace / 2);
+            self.heartbeat.state.lock().holds_tries |= quiet >= 2 || elapsed >= LAST_TRIES.min(grace / 2);
             self.host.sleep(DRAIN_POLL).await;
         }
-        self.heartbeat.lock().phase = Phase::Left;
+        self.heartbeat.state.lock().phase = Phase::Left;
         self.state.lock().running.clear();
         announce().await;
     }
@@ -171,6 +181,6 @@ impl Engine {
             Activity::Consulting => running.status.waiting().since > recent,
             Activity::Waiting => false,
         };
-        self.tries_in_flight.load(Ordering::SeqCst) > 0 || self.state.lock().running.values().any(is_busy)
+        self.heartbeat.tries_in_flight.load(Ordering::SeqCst) > 0 || self.state.lock().running.values().any(is_busy)
     }
 }

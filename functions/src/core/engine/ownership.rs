@@ -46,7 +46,7 @@ impl Engine {
 
     /// Starts an attempt. Without a journal, the call is taken over first.
     pub(super) fn begin(self: &Arc<Self>, state: &mut State, id: Id, journal: Option<Journal>) {
-        let Some(call) = state.index.call(id).filter(|_| self.phase() != Phase::Left) else { return };
+        let Some(call) = state.index.call(id).filter(|_| self.heartbeat.phase() != Phase::Left) else { return };
         let engine = Arc::clone(self);
         let function = call.init.function.clone();
         let began = call.at;
@@ -74,9 +74,10 @@ impl Engine {
         journal.check_unfinished()?;
         let was_parked_here = journal.head.parked.is_some() && journal.head.init.owner == self.me;
         let init = &mut journal.head.init;
-        let version = self.newest(&init.function).filter(|_| init.options.is_unbound).map(|(version, _)| version);
+        let version =
+            self.handlers.newest(&init.function).filter(|_| init.options.is_unbound).map(|(version, _)| version);
         init.version = version.unwrap_or(init.version);
-        if journal.head.stuck.is_some() || !self.serves(&journal.head.init) {
+        if journal.head.stuck.is_some() || !self.handlers.serves(&journal.head.init) {
             return Err(Stop::Taken);
         }
         // The call may be what kills its workers. A random pause lets the calls that died with it get ahead.
@@ -96,7 +97,7 @@ impl Engine {
             self.host.sleep(Duration::from_millis(pause)).await;
             status.resume();
         }
-        if self.phase() == Phase::Left {
+        if self.heartbeat.phase() == Phase::Left {
             return Err(Stop::Taken);
         }
         while !journal.append(&[journal.entry(Event::Take { owner: self.me, version })]).await? {}

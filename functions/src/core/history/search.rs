@@ -12,6 +12,7 @@ use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 
 use super::{ENDED, Ended, EndedCall, Outcome, key_prefix, time_of_key};
+use crate::core::admin::Admin;
 use crate::core::calling::CallError;
 use crate::core::collect::RESULT_MILLIS;
 use crate::core::engine::Engine;
@@ -151,7 +152,7 @@ impl Scan<'_> {
     async fn read_log(&mut self) -> Result<(), CallError> {
         // The log is read first: what it no longer has is below the floor by then.
         let last = self.record_below(self.cursor.below).await;
-        let (_, floor) = self.engine.get(ENDED, "", SeqNum::MIN).await;
+        let (_, floor) = self.engine.tables.get(ENDED, "", SeqNum::MIN).await;
         let Some((last, at)) = last.filter(|(last, _)| *last >= floor) else {
             self.cursor.below = self.cursor.below.min(floor);
             self.continue_in_store();
@@ -203,8 +204,12 @@ impl Scan<'_> {
 
     /// Examines the next window of the store.
     async fn read_store(&mut self, after: &str) -> Result<(), CallError> {
-        let listed =
-            self.engine.watch(self.engine.store.list(ENDED, after, self.engine.timing.search_window as usize)).await;
+        let listed = self
+            .engine
+            .tables
+            .health
+            .watch(self.engine.tables.store.list(ENDED, after, self.engine.timing.search_window as usize))
+            .await;
         let (cells, _) = listed.map_err(|error| CallError::Unavailable(error.to_string()))?;
         let is_last_window = cells.len() < self.engine.timing.search_window as usize;
         for (key, cell) in cells {
@@ -228,17 +233,17 @@ impl Scan<'_> {
     }
 }
 
-impl Engine {
-    pub async fn search(&self, search: &Search) -> Result<EndedCalls, CallError> {
-        self.check_running()?;
+impl Admin<'_> {
+    pub async fn search(self, search: &Search) -> Result<EndedCalls, CallError> {
+        self.engine.check_running()?;
         if let Some(id) = search.id {
-            let call = self.ended_call(id).await?.map(|ended| ended.call).filter(|call| search.matches(call));
+            let call = self.engine.ended_call(id).await?.map(|ended| ended.call).filter(|call| search.matches(call));
             return Ok(EndedCalls { calls: call.into_iter().collect(), next: None });
         }
         let mut scan = Scan {
-            engine: self,
+            engine: self.engine,
             search,
-            since: search.since.unwrap_or(0).max(self.host.now().saturating_sub(RESULT_MILLIS)),
+            since: search.since.unwrap_or(0).max(self.engine.host.now().saturating_sub(RESULT_MILLIS)),
             limit: search.limit.unwrap_or(Search::DEFAULT_LIMIT).clamp(1, Search::MAX_LIMIT),
             calls: Vec::new(),
             cursor: search.cursor.clone().unwrap_or(SearchCursor { below: SeqNum::MAX, after: None }),

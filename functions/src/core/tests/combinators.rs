@@ -45,7 +45,7 @@ fn drive(rig: &mut Rig, program: &Do, seed: u64, replays: bool) -> Checked<(Ende
     let mut runs = 1;
     loop {
         rig.advance(100);
-        let journal = rig.ask(async move |engine| engine.journal(id).await)?;
+        let journal = rig.ask(async move |engine| engine.admin().journal(id).await)?;
         if journal.result.is_some() {
             same(rig.visits(id, "begun"), runs)?;
             let operations = journal.operations.iter().map(|it| format!("{} {} {:?}", it.position, it.what, it.answer));
@@ -91,7 +91,7 @@ fn e37_effects_whose_arguments_change_places_are_stuck() {
                 let id = rig.start(None, seq(program))?;
                 rig.repaired.push(id);
                 rig.advance(8000);
-                let why = rig.client.1.info(id).and_then(|call| call.stuck);
+                let why = rig.client.1.admin().info(id).and_then(|call| call.stuck);
                 same(why.is_some_and(|why| why.contains("in another order")), true)?;
             }
         }
@@ -115,7 +115,7 @@ fn effects_without_arguments_that_begin_in_another_order_are_stuck() {
         let id = rig.start(None, seq([Do::Pair(true), Do::Die(1)]))?;
         rig.repaired.push(id);
         rig.advance(5000);
-        let why = rig.client.1.info(id).and_then(|call| call.stuck);
+        let why = rig.client.1.admin().info(id).and_then(|call| call.stuck);
         same(why.is_some_and(|why| why.contains("another effect's result")), true)
     });
 }

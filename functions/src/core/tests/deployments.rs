@@ -89,7 +89,7 @@ fn e28_a_young_call_moves_to_new_code_and_its_running_effect_keeps_its_key() {
         rig.kill_workers();
         rig.version = 2;
         rig.advance(3500);
-        rig.ask(async move |engine| engine.retry(id, Some(2), None).await)?;
+        rig.ask(async move |engine| engine.admin().retry(id, Some(2), None).await)?;
         rig.ends(id, &[0])?;
         same((rig.effects(id), rig.keys_of_effects(id).len()), (2, 1))
     });
@@ -109,11 +109,11 @@ fn changed_code_is_compared_with_open_sleeps_and_promises() {
             rig.kill_workers();
             rig.version = 2;
             rig.advance(3500);
-            rig.ask(async move |engine| engine.retry(id, Some(2), None).await)?;
+            rig.ask(async move |engine| engine.admin().retry(id, Some(2), None).await)?;
             rig.advance(1000);
             let why =
                 format!("its code does not match its journal: its operation 0 was '{was}', and is 'run effect' now");
-            same((rig.client.1.info(id).and_then(|call| call.stuck), rig.effects(id)), (Some(why), 0))?;
+            same((rig.client.1.admin().info(id).and_then(|call| call.stuck), rig.effects(id)), (Some(why), 0))?;
         }
         Ok(())
     });
@@ -125,7 +125,7 @@ fn e29_a_callee_without_a_worker_gets_the_version_of_the_first_that_serves_it() 
         let id = rig.start(None, Named("mail".to_owned()))?;
         rig.is_trimmed_in(3000)?;
         let start = Arc::new(|_, _| async { Ok("[7]".to_owned()) }.boxed());
-        rig.workers[0].1.register(
+        rig.workers[0].1.handlers.register(
             "mail",
             7,
             Handler { is_keyed: false, is_replaced: false, knows_seeds: true, check: |_| Ok(()), start },

@@ -146,7 +146,7 @@ fn e13_the_callee_of_a_killed_call_does_not_answer_a_new_call_with_its_id() {
         let id = rig.start(None, call(None, Sleep(5000)))?;
         rig.repaired.push(id);
         rig.advance(100);
-        rig.ask(async move |engine| engine.kill(id).await)?;
+        rig.ask(async move |engine| engine.admin().kill(id).await)?;
         rig.is_trimmed_in(3000)?;
         rig.world.expire(RESULTS);
         rig.ask(|engine| Rig::begin(engine, id, None, call(None, seq([Sleep(5000), Read('a')])), None))?;
@@ -191,7 +191,7 @@ fn e17_a_call_that_crashes_every_worker_does_not_starve_others() {
         let other = rig.start(None, Run(150))?;
         let killer = rig.start(None, Die(u32::MAX))?;
         rig.ends(other, &[])?;
-        rig.ask(async move |engine| engine.kill(killer).await)
+        rig.ask(async move |engine| engine.admin().kill(killer).await)
     });
 }
 

@@ -12,13 +12,13 @@ use crate::planted::Bug;
 
 /// The values that an ended call has left, and whether each is held for its key.
 fn unread(rig: &mut Rig, id: Id) -> Checked<Vec<(String, bool)>> {
-    let journal = rig.ask(async move |engine| engine.journal(id).await)?;
+    let journal = rig.ask(async move |engine| engine.admin().journal(id).await)?;
     same(journal.warnings.iter().any(|text| text.contains("unread messages")), !journal.unread.is_empty())?;
     Ok(journal.unread.into_iter().map(|message| (message.value, message.held)).collect())
 }
 
 fn kill(rig: &mut Rig, id: Id) -> Checked {
-    rig.ask(async move |engine| engine.kill(id).await)
+    rig.ask(async move |engine| engine.admin().kill(id).await)
 }
 
 /// Calls of one key end all the time, while a function and two kinds of clients send to it and workers die.

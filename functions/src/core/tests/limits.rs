@@ -99,7 +99,10 @@ fn a_queued_call_can_be_cancelled_and_a_higher_limit_applies_to_those_that_wait(
         rig.signal(cancelled, Event::Cancel)?;
         same((rig.end(cancelled)?, rig.effects(cancelled)), (Err(Error::Cancelled), 0))?;
         rig.advance(1500);
-        same(rig.client.1.info(waiting).is_some_and(|call| call.waits_for.contains("concurrency limit")), true)?;
+        same(
+            rig.client.1.admin().info(waiting).is_some_and(|call| call.waits_for.contains("concurrency limit")),
+            true,
+        )?;
         limit(rig, "do", vec![Limit::concurrency(2)])?;
         rig.ends(waiting, &[0])
     });

@@ -121,7 +121,7 @@ fn a_retry_from_an_earlier_wait_takes_its_messages_again() {
             send(rig, id, value, None)?;
         }
         rig.advance(2000);
-        rig.ask(async move |engine| engine.retry(id, None, Some((1, None))).await)?;
+        rig.ask(async move |engine| engine.admin().retry(id, None, Some((1, None))).await)?;
         send(rig, id, 4, None)?;
         rig.ends(id, &[1, 2, 3, 4])
     });

@@ -13,7 +13,7 @@ use crate::{BlockerKind, Bulk, BulkAction, CallState, Ctx, EndedCalls, Error, Li
 
 /// The blocker of a call, as a worker that does not run it sees it.
 fn blocker(rig: &Rig, id: Id) -> Option<(Id, BlockerKind)> {
-    rig.client.1.info(id)?.blocked_by.map(|blocker| (blocker.id, blocker.kind))
+    rig.client.1.admin().info(id)?.blocked_by.map(|blocker| (blocker.id, blocker.kind))
 }
 
 #[test]
@@ -31,8 +31,8 @@ fn a_stuck_call_blocks_exactly_the_calls_that_nothing_else_can_wake() {
         let expected = Some((stuck, BlockerKind::Stuck));
         same([stuck, holder, queued, joins].map(|id| blocker(rig, id)), [expected; 4])?;
         same([has_timeout, has_rival].map(|id| blocker(rig, id)), [None; 2])?;
-        rig.ask(async move |engine| engine.kill(stuck).await)?;
-        same(rig.client.1.blockers().len(), 0)?;
+        rig.ask(async move |engine| engine.admin().kill(stuck).await)?;
+        same(rig.client.1.admin().blockers().len(), 0)?;
         rig.ends(queued, &[0])
     });
 }
@@ -50,7 +50,7 @@ fn a_limit_blocks_its_queue_once_all_its_slots_are_blocked() {
         same(blocker(rig, queued), None)?;
         rig.advance(5000);
         same(blocker(rig, queued), Some((stuck, BlockerKind::Stuck)))?;
-        rig.ask(async move |engine| engine.kill(stuck).await)?;
+        rig.ask(async move |engine| engine.admin().kill(stuck).await)?;
         rig.ends(queued, &[0])
     });
 }
@@ -66,7 +66,7 @@ fn a_version_without_a_worker_blocks_its_calls_and_their_keys() {
         let new = rig.start('a', Read('a'))?;
         rig.advance(1000);
         same([old, new].map(|id| blocker(rig, id)), [Some((old, BlockerKind::Unserved)); 2])?;
-        rig.ask(async move |engine| engine.retry(old, Some(2), None).await)?;
+        rig.ask(async move |engine| engine.admin().retry(old, Some(2), None).await)?;
         rig.ends(new, &[0])
     });
 }
@@ -93,10 +93,10 @@ fn a_failing_handler_blocks_its_callers_until_it_works_again() {
             check: |_| Ok(()),
             start: Arc::new(start),
         };
-        rig.workers[0].1.register("keyed.do", 2, handler);
+        rig.workers[0].1.handlers.register("keyed.do", 2, handler);
         let id = rig.start(None, call('a', Read('a')))?;
         rig.advance(3000);
-        let found = rig.client.1.info(id).and_then(|call| call.blocked_by).ok_or("it is not blocked")?;
+        let found = rig.client.1.admin().info(id).and_then(|call| call.blocked_by).ok_or("it is not blocked")?;
         same((found.kind, found.why.contains("connection refused")), (BlockerKind::Unreachable, true))?;
         rig.advance(5000);
         same(blocker(rig, id), None)
@@ -108,7 +108,7 @@ fn other_workers_see_that_an_effect_fails_until_it_succeeds() {
     scripted(&[], |rig| {
         let id = rig.start(None, seq([Tries(10, NotSent), Promise]))?;
         let seen = |rig: &Rig| {
-            let call = rig.client.1.info(id)?;
+            let call = rig.client.1.admin().info(id)?;
             Some((call.state, call.failure.map(|failure| (failure.operation, failure.error))))
         };
         // The five pauses take 3.1 s.
@@ -121,7 +121,7 @@ fn other_workers_see_that_an_effect_fails_until_it_succeeds() {
 
 fn page(rig: &mut Rig, search: &Search) -> Checked<EndedCalls> {
     let search = search.clone();
-    rig.ask(async move |engine| engine.search(&search).await)
+    rig.ask(async move |engine| engine.admin().search(&search).await)
 }
 
 /// All pages of a search. Between two of them the collector moves on.
@@ -166,12 +166,12 @@ fn a_call_and_its_callee_keep_a_summary_after_the_trim() {
         let id = rig.start(None, seq([call('a', Run(5)), Seq(vec![Write('a', 1); 100])]))?;
         rig.ends(id, &[])?;
         rig.is_trimmed_in(3000)?;
-        let journal = rig.ask(async move |engine| engine.journal(id).await)?;
+        let journal = rig.ask(async move |engine| engine.admin().journal(id).await)?;
         let last = journal.timeline().last().map(|operation| operation.position);
         same((journal.operations.len(), last, &journal.result), (0, Some(100), &Some(Ok("[]".to_owned()))))?;
         same(journal.abridgement().is_some_and(|note| note.contains("of 101 operations")), true)?;
         let callee: Id = journal.timeline()[0].what.rsplit(' ').next().unwrap().parse().unwrap();
-        let journal = rig.ask(async move |engine| engine.journal(callee).await)?;
+        let journal = rig.ask(async move |engine| engine.admin().journal(callee).await)?;
         same(journal.timeline()[0].what.as_str(), "run effect")?;
         same(journal.ended.map(|call| (call.caller, call.outcome)), Some((Some(id), Outcome::Done)))?;
         same(rig.ask(async move |engine| engine.function_of(callee).await)?.as_deref(), Some("keyed.do"))
@@ -184,13 +184,13 @@ fn cancelling_many_reaches_a_callee_once_and_killing_many_wakes_no_caller() {
         let compensates = || Else((Promise, seq([Sleep(2000), Add('a', 1)])).into());
         let id = rig.start(None, call(None, compensates()))?;
         rig.advance(1000);
-        let report = rig.ask(async |engine| engine.bulk(&Bulk::new(BulkAction::Cancel)).await)?;
+        let report = rig.ask(async |engine| engine.admin().bulk(&Bulk::new(BulkAction::Cancel)).await)?;
         same((report.matched, report.changed, report.left_to_callers), (2, 1, 1))?;
         rig.ends(id, &[])?;
 
         let id = rig.start(None, Else((call(None, Promise), Add('a', 1)).into()))?;
         rig.advance(1000);
-        let report = rig.ask(async |engine| engine.bulk(&Bulk::new(BulkAction::Kill)).await)?;
+        let report = rig.ask(async |engine| engine.admin().bulk(&Bulk::new(BulkAction::Kill)).await)?;
         same((report.matched, report.changed), (2, 2))?;
         same(rig.end(id)?, Err(Error::failed("it was killed")))?;
         rig.returns(Read('a'), &[1])

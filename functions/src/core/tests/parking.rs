@@ -23,7 +23,10 @@ fn e36_a_parked_call_is_replayed_only_for_its_next_event() {
         rig.is_trimmed_in(6000)?;
         rig.switch(Mode::LogReads)?;
         same([timed, answered, cancelled].map(|id| rig.visits(id, "begun")), [1; 3])?;
-        same(rig.workers[0].1.info(answered).map(|call| call.waits_for), Some(format!("promise {answered}-0")))?;
+        same(
+            rig.workers[0].1.admin().info(answered).map(|call| call.waits_for),
+            Some(format!("promise {answered}-0")),
+        )?;
 
         rig.signal(answered, Event::Answered { position: 0, answer: Ok("7".to_owned()) })?;
         rig.signal(cancelled, Event::Cancel)?;

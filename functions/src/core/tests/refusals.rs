@@ -20,9 +20,9 @@ fn a_send_that_is_refused_later_stops_the_call_until_an_operator_answers() {
         for program in [UnawaitedPost('k'), seq([UnawaitedPost('k'), Sleep(500)])] {
             let id = rig.start(None, program)?;
             rig.gets_stuck(id, "no unfinished call")?;
-            rig.ask(async move |engine| engine.retry(id, None, None).await)?;
+            rig.ask(async move |engine| engine.admin().retry(id, None, None).await)?;
             rig.gets_stuck(id, "--from 0")?;
-            rig.ask(async move |engine| engine.retry(id, None, Some((0, Some("null".to_owned())))).await)?;
+            rig.ask(async move |engine| engine.admin().retry(id, None, Some((0, Some("null".to_owned())))).await)?;
             rig.ends(id, &[])?;
         }
         Ok(())

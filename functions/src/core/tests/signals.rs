@@ -94,10 +94,11 @@ fn failed_and_killed_calls_run_again_once_with_their_whole_inputs() {
         let long = || Put("k".repeat(1000), 1);
         let failed = rig.start('k', Changed((Fail, long()).into()))?;
         let killed = rig.start(None, Changed((Signal('a'), long()).into()))?;
-        let rerun = |rig: &mut Rig, id: Id| rig.ask(async move |engine| engine.rerun(id).await).map(|rerun| rerun.id);
+        let rerun =
+            |rig: &mut Rig, id: Id| rig.ask(async move |engine| engine.admin().rerun(id).await).map(|rerun| rerun.id);
         same(rerun(rig, killed).is_err_and(|why| why.contains("unfinished")), true)?;
         rig.advance(1000);
-        rig.ask(async move |engine| engine.kill(killed).await)?;
+        rig.ask(async move |engine| engine.admin().kill(killed).await)?;
         rig.version = 2;
         rig.kill_workers();
         rig.is_trimmed_in(6000)?;

@@ -417,7 +417,7 @@ impl Triggers {
             if consumer.color.is_empty() {
                 consumer.color.clone_from(topic);
             }
-            if consumer.order == Order::None && self.engine.is_keyed(&consumer.function) == Some(true) {
+            if consumer.order == Order::None && self.engine.handlers.is_keyed(&consumer.function) == Some(true) {
                 consumer.order = Order::Key;
             }
         }
@@ -464,7 +464,7 @@ impl Triggers {
         let function = &consumer.function;
         let is_ordered = consumer.order != Order::None;
         let Some(why) = self.mismatch(function, is_ordered.then_some("key"), &input, unserved)? else { return Ok(()) };
-        Err(invalid(match (self.engine.is_keyed(function), consumer.batch) {
+        Err(invalid(match (self.engine.handlers.is_keyed(function), consumer.batch) {
             (Some(true), _) if !is_ordered => {
                 format!("'{function}' is keyed: choose the order 'tag' or 'total', or 'key'")
             }
@@ -552,7 +552,7 @@ impl Triggers {
 
     async fn consumer_info(&self, Listed { name, setting, cursor, in_flight }: Listed<Consumer>) -> ConsumerInfo {
         let is_full = in_flight.calls >= setting.definition.max_in_flight;
-        let held_by = if is_full { self.engine.holdup(setting.ids()) } else { None };
+        let held_by = if is_full { self.engine.admin().holdup(setting.ids()) } else { None };
         let consumer = setting.definition;
         let progress = cursor.progress;
         let backlog = self.backlog(&name, &consumer, progress.clone()).await.map_err(|error| error.to_string());

@@ -38,9 +38,9 @@ pub(super) async fn list(
         return Err(bad("the query has both stuck=true and another state: remove one"));
     }
     let state = if stuck { Some(CallState::Stuck) } else { state };
-    let selection = functions.engine.select(&CallQuery { state, function, key, offset, limit }).await?;
+    let selection = functions.engine.admin().select(&CallQuery { state, function, key, offset, limit }).await?;
     if selection.ids.len() <= CHUNK_CALLS {
-        return Ok(Json(functions.engine.describe(&selection, &selection.ids)).into_response());
+        return Ok(Json(functions.engine.admin().describe(&selection, &selection.ids)).into_response());
     }
     Ok(([(header::CONTENT_TYPE, "application/json")], streamed(functions, selection)).into_response())
 }
@@ -51,7 +51,7 @@ fn streamed(functions: Functions, selection: Selection) -> Body {
     let chunks = (0..selection.ids.len()).step_by(CHUNK_CALLS).map(move |first| {
         let ids = &selection.ids[first..selection.ids.len().min(first + CHUNK_CALLS)];
         let mut json = Vec::new();
-        for call in functions.engine.describe(&selection, ids) {
+        for call in functions.engine.admin().describe(&selection, ids) {
             if std::mem::replace(&mut has_element, true) {
                 json.push(b',');
             }

@@ -31,7 +31,7 @@ pub(super) struct Registry {
 
 impl Registry {
     pub fn new(engine: &Engine) -> Self {
-        Self { built_in: engine.served().into_iter().collect(), revision: 0, registered: BTreeMap::new() }
+        Self { built_in: engine.handlers.served().into_iter().collect(), revision: 0, registered: BTreeMap::new() }
     }
 
     /// Serves the catalog's functions, unless a later catalog was applied. Returns whether it did.
@@ -76,13 +76,13 @@ impl Registry {
                         check: |_| Ok(()),
                         start: Arc::new(move |ctx, input| Arc::clone(&function).run(ctx, input).boxed()),
                     };
-                    engine.register(&key.0, key.1, handler);
+                    engine.handlers.register(&key.0, key.1, handler);
                 }
                 self.registered.insert(key, registration);
             }
         }
         for (function, version) in obsolete.into_keys() {
-            engine.unregister(&function, version);
+            engine.handlers.unregister(&function, version);
         }
         true
     }

@@ -98,22 +98,22 @@ impl Functions {
     /// through other calls and keys. The answer may be a few seconds old.
     #[must_use]
     pub fn blocker(&self, id: Id) -> Option<Blocker> {
-        if let Some(own) = self.engine.own_blocker(id) {
+        if let Some(own) = self.engine.admin().own_blocker(id) {
             return Some(own);
         }
-        if !self.engine.depends_on_calls(id) {
+        if !self.engine.admin().depends_on_calls(id) {
             return None;
         }
         let mut cache = self.serving.blockers.0.lock();
         cache.take_if(|(expires, _)| *expires <= Instant::now());
         let (_, blockers) = cache.get_or_insert_with(|| {
             let began = Instant::now();
-            let blockers = self.engine.blockers();
+            let blockers = self.engine.admin().blockers();
             // A pass locks the index, which it may do for a twentieth of the time at most.
             (began + CHECK_INTERVAL.max(20 * began.elapsed()), blockers)
         });
         // It may have been repaired since.
-        self.engine.own_blocker(*blockers.get(&id)?)
+        self.engine.admin().own_blocker(*blockers.get(&id)?)
     }
 
     /// Waits for a call's result, as an HTTP client does. Unlike awaiting a [`Start`](crate::Start), it does not wait

@@ -160,7 +160,8 @@ impl<'a> Fleet<'a> {
     /// Starts a second worker in the process of another, with a log that drops the conditions on cursors.
     fn add_buggy_rival(&self, process: u64, beside: &Engine) {
         let log = Arc::new(Unconditional(Arc::clone(&beside.log)));
-        let engine = Engine::new((Arc::clone(&beside.host), log, Arc::clone(&beside.store)), Config::default(), TIMING);
+        let engine =
+            Engine::new((Arc::clone(&beside.host), log, Arc::clone(&beside.tables.store)), Config::default(), TIMING);
         let triggers = Triggers { engine: engine.unwrap(), environment: Arc::new(self.cluster.clone()) };
         self.rig.world.on(process, async move {
             if triggers.engine.launch().await.is_ok() {

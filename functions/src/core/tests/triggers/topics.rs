@@ -226,7 +226,7 @@ fn a_crash_in_a_replay_makes_no_dead_letter() {
             fleet.ask(async move |it| it.engine.send_signal(&id.into(), "go", "null").await)?;
             fleet.until(|fleet| same(fleet.consumer()?.stuck, 1))?;
             IS_BROKEN.set(false);
-            fleet.ask(async move |it| it.engine.retry(id, None, None).await)?;
+            fleet.ask(async move |it| it.engine.admin().retry(id, None, None).await)?;
             fleet.has_consumed(&sent)?;
             same(fleet.rig.world.foreign().0.len(), 0)
         },

@@ -180,10 +180,10 @@ pub(super) async fn perform(visit: Visit, headers: HeaderMap) -> Response {
     };
     let engine = &visit.functions.engine;
     let shown = match action {
-        Action::Retry => engine.retry(id, version, None).await.map(|()| id),
-        Action::Cancel => engine.cancel_unfinished(id).await.map(|()| id),
-        Action::Kill => engine.kill(id).await.map(|()| id),
-        Action::Rerun => engine.rerun(id).await.map(|rerun| rerun.id),
+        Action::Retry => engine.admin().retry(id, version, None).await.map(|()| id),
+        Action::Cancel => engine.admin().cancel_unfinished(id).await.map(|()| id),
+        Action::Kill => engine.admin().kill(id).await.map(|()| id),
+        Action::Rerun => engine.admin().rerun(id).await.map(|rerun| rerun.id),
     };
     match shown.map_err(Refusal::from) {
         Ok(id) => Redirect::to(&format!("call?id={id}&done={}", action.parameter())).into_response(),

@@ -40,7 +40,7 @@ async fn content(functions: &Functions) -> Result<String, Refusal> {
 /// The functions that this worker serves without a deployment, by version.
 fn own_functions(functions: &Functions, deployments: &[Deployment]) -> BTreeMap<u32, Vec<String>> {
     let mut own: BTreeMap<u32, Vec<String>> = BTreeMap::new();
-    for (name, version) in functions.engine.served() {
+    for (name, version) in functions.engine.handlers.served() {
         let has_it = |deployment: &Deployment| deployment.version == version && deployment.functions.contains(&name);
         if !name.starts_with("flexlog.") && !deployments.iter().any(has_it) {
             own.entry(version).or_default().push(name);

@@ -44,8 +44,8 @@ async fn content(visit: &Visit, parameters: &Parameters) -> Result<String, Refus
         limit: Some(PAGE_ROWS),
     };
     let engine = &visit.functions.engine;
-    let selection = engine.select(&wanted).await?;
-    let calls = engine.describe(&selection, &selection.ids);
+    let selection = engine.admin().select(&wanted).await?;
+    let calls = engine.admin().describe(&selection, &selection.ids);
     let stacks = stacks(&visit.functions, &calls).await;
 
     let rows = calls.iter().map(|call| row(visit, call, stacks.get(&call.id).map(String::as_str)));
@@ -62,7 +62,7 @@ async fn stacks(functions: &Functions, calls: &[CallInfo]) -> HashMap<Id, String
     let failed: Vec<_> = calls.iter().filter(|call| call.stuck.is_some() || call.failure.is_some()).collect();
     let reads = FuturesUnordered::new();
     for call in failed.into_iter().take(MAX_STACKS) {
-        reads.push(async move { Some((call.id, functions.engine.current_stack(call).await?)) });
+        reads.push(async move { Some((call.id, functions.engine.admin().current_stack(call).await?)) });
     }
     reads.take_until(tokio::time::sleep(STACKS_TIMEOUT)).filter_map(std::future::ready).collect().await
 }
