@@ -12,14 +12,7 @@ const CORES: &[(&str, &[&str])] = &[
     ("client/src/core", &[]),
     ("cache/core/src", &[]),
     ("edge/core/src", &[]),
-    (
-        "protocol/src",
-        &[
-            "protocol/src/disk",
-            "protocol/src/record/time",
-            "protocol/src/small_file",
-        ],
-    ),
+    ("protocol/src", &["protocol/src/disk", "protocol/src/record/time", "protocol/src/small_file"]),
     ("tree-config/src", &["tree-config/src/stores", "tree-config/src/topology/load"]),
 ];
 

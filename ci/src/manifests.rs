@@ -111,8 +111,19 @@ const RULES: &[Rule] = &[
 /// The crates that must not use randomness.
 const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine", "cache-core", "edge"];
 /// What runs futures or owns sockets, and everything whose name begins so. Only a crate's runtime restricts these.
-const RUNTIMES: &[&str] =
-    &["flexlog-net", "tokio", "async-std", "async-io", "smol", "mio", "quinn", "socket2", "hyper", "tonic", "etcd-client"];
+const RUNTIMES: &[&str] = &[
+    "flexlog-net",
+    "tokio",
+    "async-std",
+    "async-io",
+    "smol",
+    "mio",
+    "quinn",
+    "socket2",
+    "hyper",
+    "tonic",
+    "etcd-client",
+];
 /// Where chance comes from.
 const CHANCE: &[&str] = &["rand", "rand_core", "fastrand", "getrandom", "oorandom"];
 /// What others keep records with: for comparison alone, and for the state that functions and caches have besides the log.
@@ -200,7 +211,8 @@ fn check_member(rule: &Rule, file: &str, manifest: &Value, shared: Option<&Value
     for Dependency { package, name, section, optional } in dependencies(manifest, shared) {
         let of_tests = section.ends_with("dev-dependencies");
         let internal = RULES.iter().find(|other| package_of(other.member) == package);
-        let is_allowed = [VERSION, PLANTED].contains(&package) || RUNTIMES.contains(&package) || (of_tests && package == TESTKIT);
+        let is_allowed =
+            [VERSION, PLANTED].contains(&package) || RUNTIMES.contains(&package) || (of_tests && package == TESTKIT);
         if !is_allowed && internal.is_some_and(|other| !rule.may_use.contains(&other.member)) {
             wrong(format!("[{section}] '{own}' must not use '{package}'"));
         }

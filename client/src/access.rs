@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flexlog_net::{ClientConnection, ConnectError, NetError};
 use flexlog_protocol::Color;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest, MAX_TOKEN_SECRET_BYTES};
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request};
-use flexlog_net::{ClientConnection, ConnectError, NetError};
 use rustc_hash::FxHashMap;
 
 use crate::core::moves::{MAX_NOTICES, NOTICE_MICROS};

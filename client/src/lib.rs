@@ -56,6 +56,9 @@ mod trim;
 mod writer;
 
 pub use bytes::Bytes;
+#[cfg(feature = "quic")]
+pub use flexlog_net::quic::{Authority, Connector as QuicConnector, Credentials, CredentialsError};
+pub use flexlog_net::{ClientConnection, Connect, ConnectError};
 pub use flexlog_protocol::access::AccessRefusal;
 pub use flexlog_protocol::api::{
     AppendRefusal, BoundChange, ColorInfo, Failure, Hello, Retention, RetentionChange, ShardInfo, SpentTags, Status,
@@ -63,9 +66,6 @@ pub use flexlog_protocol::api::{
 #[doc(hidden)]
 pub use flexlog_protocol::block::{Block, RecordRef};
 pub use flexlog_protocol::ids::ParseSeqNumError;
-#[cfg(feature = "quic")]
-pub use flexlog_net::quic::{Authority, Connector as QuicConnector, Credentials, CredentialsError};
-pub use flexlog_net::{ClientConnection, Connect, ConnectError};
 pub use flexlog_protocol::record::{ParseTraceContextError, TraceContext};
 pub use flexlog_protocol::{
     ClusterId, Color, Compaction, Condition, Epoch, Headers, Labels, Lsn, Position, Record, RecordError, ReplicaId,
@@ -109,12 +109,12 @@ pub mod status {
 /// Any release may add variants to `Request` and `Answer`. A transport passes each message on unchanged: to another
 /// transport, or as the bytes of `Message::encode`.
 pub mod transport {
-    pub use flexlog_protocol::api::{
-        Answer, AppendRequest, Appended, FailureCode, NewColor, Placement, Request, RequestId, Role,
-    };
     #[cfg(feature = "quic")]
     pub use flexlog_net::quic::certificate::{Certificate, CertificateFault, Moment};
     pub use flexlog_net::{Connection, NetError, Receiver, Sender};
+    pub use flexlog_protocol::api::{
+        Answer, AppendRequest, Appended, FailureCode, NewColor, Placement, Request, RequestId, Role,
+    };
     pub use flexlog_protocol::wire::{Message, WireError, split_frame};
     pub use flexlog_protocol::{Append, Assign, Extended, Guard, Marks, Note};
 }

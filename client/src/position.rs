@@ -3,8 +3,8 @@
 //! A recreated or restored color continues above its name's earlier numbers, so saved positions stay valid. These
 //! checks catch the rest, such as a position from another cluster, which would make a reader skip records in silence.
 
-use flexlog_protocol::api::{Failure, FailureCode};
 use flexlog_net::ConnectError;
+use flexlog_protocol::api::{Failure, FailureCode};
 use flexlog_protocol::wire::text::UNKNOWN_POSITION;
 use flexlog_protocol::{Color, SeqNum};
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use flexlog_client::{Client, ClientConnection, Connect, ConnectError, Dialer, Hello};
-use flexlog_protocol::address::split;
 use flexlog_net::tcp;
+use flexlog_protocol::address::split;
 use tokio::time::sleep;
 
 use super::client::{Target, Writer};

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use flexlog_protocol::api::Role;
 use flexlog_net::tcp;
+use flexlog_protocol::api::Role;
 use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, ToParent};
 use flexlog_protocol::{Color, Epoch, Incarnation, Position, wire};
 use flexlog_server::links::{Dial, Event, Links, Peer};

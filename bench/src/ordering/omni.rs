@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::Args;
-use flexlog_protocol::api::Role;
 use flexlog_net::{Connection, tcp};
+use flexlog_protocol::api::Role;
 use flexlog_protocol::wire::{HEADER_BYTES, Message as Framed, TARGET_FRAME_BYTES, WireError};
 use omnipaxos::messages::Message;
 use omnipaxos::storage::{Entry, NoSnapshot};

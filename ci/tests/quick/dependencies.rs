@@ -236,10 +236,7 @@ fn dependencies_that_are_allowed_are_let_pass() {
             "[features]\ndefault = [\"embedded\"]\nembedded = [\"dep:tokio\"]\n[dependencies]\nflexlog-protocol.workspace = true\ntokio = { workspace = true, optional = true }",
         ),
         ("sequencer", "[dependencies]\nflexlog-protocol.workspace = true\nflexlog-tree-config.workspace = true"),
-        (
-            "client",
-            "[dependencies]\nflexlog-net.workspace = true\ntokio = \"1\"\nrand = \"1\"",
-        ),
+        ("client", "[dependencies]\nflexlog-net.workspace = true\ntokio = \"1\"\nrand = \"1\""),
         ("sim", "[dependencies]\nflexlog-replica.workspace = true\nflexlog-storage-pm.workspace = true\nrand = \"1\""),
         ("bench", "[dependencies]\nflexlog-node.workspace = true\nstore.workspace = true\ntokio = \"1\""),
     ] {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+#[cfg(feature = "quic")]
+use flexlog_net::tls::{self, Authority, Credentials};
+use flexlog_net::{ClientConnection, Connect, ConnectError, tcp};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::address;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::limits::{DEFAULT_PORT, MAX_CREDIT_BYTES};
-#[cfg(feature = "quic")]
-use flexlog_net::tls::{self, Authority, Credentials};
-use flexlog_net::{ClientConnection, Connect, ConnectError, tcp};
 use tokio::time::timeout;
 
 use super::shared::{Config, Settings};

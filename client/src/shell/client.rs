@@ -5,8 +5,8 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request, RequestId, RetentionChange, Status};
 use flexlog_net::ConnectError;
+use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request, RequestId, RetentionChange, Status};
 use flexlog_protocol::{ClusterId, Labels, SeqNum};
 
 use super::{ClientBuilder, Handle};

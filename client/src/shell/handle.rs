@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use flexlog_protocol::api::{Answer, Request, RequestId, ShardInfo};
 use flexlog_net::ClientConnection;
+use flexlog_protocol::api::{Answer, Request, RequestId, ShardInfo};
 use flexlog_protocol::record::AppendHints;
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{ClusterId, Color, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};

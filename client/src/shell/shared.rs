@@ -10,8 +10,8 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_net::Connect;
+use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::{Color, SeqNum, ShardId, Time};
 
 use super::Dialer;

@@ -10,9 +10,9 @@ use flexlog_protocol::backoff::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use flexlog_net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
 
 use super::shared::{Link, Shared};
 use crate::access::Secret;

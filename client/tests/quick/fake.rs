@@ -12,13 +12,13 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use uuid::Uuid;
 
+use flexlog_net::{ClientConnection, Connect, ConnectError, NodeConnection, in_process, tcp};
 use flexlog_protocol::api::{
     Answer, AppendRefusal, AppendRequest, Appended, ColorInfo, Failure, Hello, Request, RequestId, Retention,
     ShardInfo, Status, delivered_cost,
 };
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_net::{ClientConnection, Connect, ConnectError, NodeConnection, in_process, tcp};
 use flexlog_protocol::{
     Append, Assign, ClusterId, Color, Condition, Epoch, Lsn, Note, Record, ReplicaId, SeqNum, SessionId, ShardId, Tag,
     Token, View, ViewNumber,

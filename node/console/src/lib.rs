@@ -29,8 +29,8 @@ use std::time::Duration;
 
 use clap::Args;
 use flexlog_client::{Client, ClientBuilder};
-use flexlog_protocol::{SeqNum};
 use flexlog_net::open_files;
+use flexlog_protocol::SeqNum;
 use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs};
 use futures::future::LocalBoxFuture;
 

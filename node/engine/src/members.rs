@@ -321,4 +321,3 @@ impl<S: LogStore> Member<S> {
         }
     }
 }
-

@@ -127,7 +127,11 @@ impl<S: LogStore> Member<S> {
         }
     }
 
-    pub(crate) fn on_chunk_read(&mut self, ChunkRead { learner, pass, chunks, message }: ChunkRead, router: &mut Router) {
+    pub(crate) fn on_chunk_read(
+        &mut self,
+        ChunkRead { learner, pass, chunks, message }: ChunkRead,
+        router: &mut Router,
+    ) {
         let all = &mut self.refills.sending;
         let Some(sending) = all.get_mut(&learner).filter(|it| it.pass == pass) else { return };
         let copy = sending.copy;

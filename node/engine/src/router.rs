@@ -80,7 +80,12 @@ impl Router {
     }
 
     /// Sends a message of the member at `index`. `held` is the incarnation that this process holds.
-    pub(crate) fn send_to_leader(&mut self, index: usize, held: Option<Incarnation>, message: LeaderEnvelope<ToLeader>) {
+    pub(crate) fn send_to_leader(
+        &mut self,
+        index: usize,
+        held: Option<Incarnation>,
+        message: LeaderEnvelope<ToLeader>,
+    ) {
         match message.message {
             ToLeader::Persisted(_) => self.trace(Mark::Staged),
             ToLeader::Acked(_) => self.trace(Mark::Acked),

@@ -59,7 +59,9 @@ impl<S: LogStore> Engine<S> {
                 }
                 Output::Fetch(fetch) => self.reads.fetch(&self.members[index], fetch, &mut self.router),
                 Output::Scan(fetch) => self.reads.scan(&self.members[index], fetch, &mut self.router),
-                Output::Summarize { query, fallback } => { self.reads.summarize(&self.members[index], query, *fallback, &mut self.router); }
+                Output::Summarize { query, fallback } => {
+                    self.reads.summarize(&self.members[index], query, *fallback, &mut self.router);
+                }
                 Output::FetchStaged { token, to } => {
                     let message = match self.members[index].store.read_staged(token) {
                         Ok(Some(append)) => PeerMessage::Pulled(Arc::new(append)),
@@ -74,7 +76,10 @@ impl<S: LogStore> Engine<S> {
                 Output::StartRefill { donor, copy, upto, ranges } => {
                     self.members[index].start_refill(donor, copy, upto, ranges)
                 }
-                Output::Refill { from, copy, message } => { let result = self.members[index].on_refill(self.now, from, copy, message, &mut self.router); self.check(index, result); }
+                Output::Refill { from, copy, message } => {
+                    let result = self.members[index].on_refill(self.now, from, copy, message, &mut self.router);
+                    self.check(index, result);
+                }
                 Output::Void { .. } => discard(&mut self.members[index].store, output),
                 Output::Trim { .. } | Output::TrimTag { .. } | Output::Remove { .. } | Output::DropStaged(_) => {
                     if let Output::Trim { color, .. } | Output::TrimTag { color, .. } = output {
@@ -83,7 +88,10 @@ impl<S: LogStore> Engine<S> {
                     discard(&mut self.members[index].store, output);
                     self.members[index].checkpoint_blocked = false;
                 }
-                Output::ToLeader(message) => { let held = self.cores.as_ref().and_then(PositionCores::incarnation); self.router.send_to_leader(index, held, message); }
+                Output::ToLeader(message) => {
+                    let held = self.cores.as_ref().and_then(PositionCores::incarnation);
+                    self.router.send_to_leader(index, held, message);
+                }
                 Output::ToPeer { to, message } => self.router.send_to_peer(from, to, message),
                 Output::Answer { to, answer } => self.answer_from(index, to, answer),
                 Output::Damaged(damage) => {
@@ -118,7 +126,9 @@ impl<S: LogStore> Engine<S> {
             self.answers.next_readers.insert(to, index + 1);
         }
         let appends = match &answer {
-            Answer::Appended(new) if index == 0 => new.runs.iter().map(|run| self.members[0].replica.appends_in(run)).sum(),
+            Answer::Appended(new) if index == 0 => {
+                new.runs.iter().map(|run| self.members[0].replica.appends_in(run)).sum()
+            }
             _ => 0,
         };
         if self.answers.push(to, answer, &mut self.router) {

@@ -125,31 +125,31 @@ impl<S: LogStore> Member<S> {
                 budget = budget.saturating_sub(READ_COST.max(self.scrub.bytes - before));
                 continue;
             }
-                match &mut scrub.stage {
-                    Stage::Paused => {
-                        scrub.began = now;
-                        scrub.stage = Stage::Files;
+            match &mut scrub.stage {
+                Stage::Paused => {
+                    scrub.began = now;
+                    scrub.stage = Stage::Files;
+                }
+                Stage::Files => match self.store.scrub_files(CHUNK_BYTES as u64) {
+                    Some(check) => {
+                        scrub.reading = true;
+                        router.reads.push(SlowRead::of_scrub(self.index, check));
                     }
-                    Stage::Files => match self.store.scrub_files(CHUNK_BYTES as u64) {
-                        Some(check) => {
-                            scrub.reading = true;
-                            router.reads.push(SlowRead::of_scrub(self.index, check));
-                        }
-                        None => self.begin_area_scrub(),
-                    },
-                    Stage::Area(colors) => {
-                        let Some(color) = colors.pop() else {
-                            scrub.stage = Stage::Paused;
-                            scrub.passes += 1;
-                            scrub.ended = Some(now);
-                            scrub.due = scrub.began.after(PASS_MICROS).max(now);
-                            break;
-                        };
-                        if self.replica.knows(color) {
-                            scrub.ranges.push((color, SeqNum::MIN..end_in_area(&self.store, color)));
-                        }
+                    None => self.begin_area_scrub(),
+                },
+                Stage::Area(colors) => {
+                    let Some(color) = colors.pop() else {
+                        scrub.stage = Stage::Paused;
+                        scrub.passes += 1;
+                        scrub.ended = Some(now);
+                        scrub.due = scrub.began.after(PASS_MICROS).max(now);
+                        break;
+                    };
+                    if self.replica.knows(color) {
+                        scrub.ranges.push((color, SeqNum::MIN..end_in_area(&self.store, color)));
                     }
                 }
+            }
         }
     }
 

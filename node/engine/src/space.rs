@@ -115,31 +115,30 @@ impl<S: LogStore> Member<S> {
         });
         (remaining, shared.or(own))
     }
-
 }
 
-    /// Periodically logs a warning for each store that is full or nearly full.
-    pub(crate) fn check_space(now: Time, members: &mut [Member<impl LogStore>]) {
-        for index in 0..members.len() {
-            let warning = members[index].space_warning;
-            if now < warning.checked_at.after(CHECK_INTERVAL_MICROS) || members[index].failed.is_some() {
-                continue;
-            }
-            let (_, shortage) = members[index].shortage(members);
-            let member = &mut members[index];
-            member.space_warning.checked_at = now;
-            let Some(Shortage { full, message }) = shortage else { continue };
-            if warning
-                .last_logged
-                .is_none_or(|(when, was_full)| (full && !was_full) || now >= when.after(REPEAT_INTERVAL_MICROS))
-            {
-                member.space_warning.last_logged = Some((now, full));
-                let state = if full { "full" } else { "nearly full" };
-                // Operators' log filters name this target.
-                tracing::warn!(target: "flexlog_engine::room", replica = %member.id, "its storage is {state}: {message}");
-            }
+/// Periodically logs a warning for each store that is full or nearly full.
+pub(crate) fn check_space(now: Time, members: &mut [Member<impl LogStore>]) {
+    for index in 0..members.len() {
+        let warning = members[index].space_warning;
+        if now < warning.checked_at.after(CHECK_INTERVAL_MICROS) || members[index].failed.is_some() {
+            continue;
+        }
+        let (_, shortage) = members[index].shortage(members);
+        let member = &mut members[index];
+        member.space_warning.checked_at = now;
+        let Some(Shortage { full, message }) = shortage else { continue };
+        if warning
+            .last_logged
+            .is_none_or(|(when, was_full)| (full && !was_full) || now >= when.after(REPEAT_INTERVAL_MICROS))
+        {
+            member.space_warning.last_logged = Some((now, full));
+            let state = if full { "full" } else { "nearly full" };
+            // Operators' log filters name this target.
+            tracing::warn!(target: "flexlog_engine::room", replica = %member.id, "its storage is {state}: {message}");
         }
     }
+}
 #[cfg(test)]
 mod tests {
     use super::*;

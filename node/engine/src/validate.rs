@@ -17,7 +17,9 @@ impl<S> Engine<S> {
             if member.replica.urgent_writes() > member.written {
                 return Err("each write of a replica is counted");
             }
-            if self.router.work.iter().filter(|(store, _)| *store == StoreAt(index)).count() > usize::from(member.working) {
+            if self.router.work.iter().filter(|(store, _)| *store == StoreAt(index)).count()
+                > usize::from(member.working)
+            {
                 return Err("a store has one job at most, and waits for it");
             }
         }

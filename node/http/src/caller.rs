@@ -116,7 +116,8 @@ impl Callers {
                 keyed_atomic_appends: Semaphore::new(MAX_KEYED_ATOMIC_APPENDS),
             }))
         };
-        let caller = tokio::time::timeout(QUEUE_TIMEOUT, self.known.get_or_insert_async(&TokenKey::new(token), new)).await;
+        let caller =
+            tokio::time::timeout(QUEUE_TIMEOUT, self.known.get_or_insert_async(&TokenKey::new(token), new)).await;
         let caller = caller.map_err(|_| Problem::unavailable("the port has no connection to its node"))?;
         caller.inspect(|caller| caller.is_used.store(true, Ordering::Relaxed))
     }
@@ -160,7 +161,8 @@ impl Callers {
 
     /// Closes the sessions of all callers.
     pub(crate) async fn close(&self) {
-        let writers = self.known.drain().filter_map(|(_, caller)| Some(caller.clients.connected_writer()?.client.clone()));
+        let writers =
+            self.known.drain().filter_map(|(_, caller)| Some(caller.clients.connected_writer()?.client.clone()));
         futures::future::join_all(writers.map(Client::close)).await;
     }
 }

@@ -97,7 +97,8 @@ impl Callers {
     /// Waits for the appends in flight, and closes their sessions.
     pub async fn close(&self) {
         let known = self.known.take();
-        let writers = known.values().filter_map(|caller| Some(caller.clients.connected_writer()?.client.clone().close()));
+        let writers =
+            known.values().filter_map(|caller| Some(caller.clients.connected_writer()?.client.clone().close()));
         futures::future::join_all(writers).await;
     }
 }

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use flexlog_client::{Block, Client, Record};
+use flexlog_net::in_process;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::fuzz::{number, records};
-use flexlog_net::in_process;
 
 use crate::api::{APIS, Key, Request};
 use crate::batch::{Batch, Codec, Compression, Draft, Run};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_client::Client;
-use flexlog_net::tcp::raise_backlog;
 use flexlog_net::open_files::Slot;
+use flexlog_net::tcp::raise_backlog;
 use futures::future::LocalBoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, LocalSet};

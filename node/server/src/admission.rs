@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use flexlog_net::open_files::{self, Slot};
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request};
-use flexlog_net::open_files::{self, Slot};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 

@@ -18,9 +18,9 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_net::{ConnectError, Connection, Receiver, Sender};
 use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Via, Welcomed};
-use flexlog_net::{ConnectError, Connection, Receiver, Sender};
 use flexlog_protocol::peer::NodeMessage;
 use flexlog_protocol::wire::{self};
 use tokio::select;

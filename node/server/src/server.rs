@@ -26,8 +26,8 @@ use std::sync::Arc;
 
 use flexlog_client::{Client, ClientBuilder};
 use flexlog_engine::jobs::{ColorSettings, retention};
-use flexlog_protocol::api::{Hello, Role};
 use flexlog_net::{NodeConnection, in_process};
+use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::{ClusterId, Color, wire};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::{ColorRecord, Metadata, Revision};

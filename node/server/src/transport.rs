@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use flexlog_client::{ClientConnection, Connect, Dialer};
+use flexlog_net::{Accepted, ConnectError, Connection, Shown, shm, tcp};
 use flexlog_protocol::address;
 use flexlog_protocol::api::Hello;
-use flexlog_net::{Accepted, ConnectError, Connection, Shown, shm, tcp};
 use flexlog_protocol::wire::Message;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 

@@ -17,10 +17,10 @@ use clap::Args;
 use flexlog_admin::Cluster;
 use flexlog_admin::node::{NodeList, has_nodes};
 use flexlog_client::{Client, ClientBuilder, ConnectError};
+use flexlog_net::NetError;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::address::split;
 use flexlog_protocol::api::{Status, TreeInfo};
-use flexlog_net::NetError;
 use flexlog_tree_config::topology::Topology;
 use tokio::time::{sleep, timeout};
 

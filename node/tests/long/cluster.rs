@@ -346,8 +346,8 @@ fn what_cannot_start_says_why() {
 
 #[test]
 fn a_position_tells_a_client_that_it_has_no_records() {
-    use flexlog_protocol::api::{Answer, Failure, Hello, Request};
     use flexlog_net::{Connect as _, tcp};
+    use flexlog_protocol::api::{Answer, Failure, Hello, Request};
 
     let _turn = turn();
     let Some(folder) = folder(On::Tmpfs) else { return };

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use flexlog_client::Client;
-use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_net::{Connect, tcp};
+use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
 use flexlog_testkit::{On, Server, folder};
 

@@ -1,8 +1,8 @@
 //! Sessions end when their clients leave, and a shard that has none left says so.
 
+use flexlog_net::{ClientConnection, tcp};
 use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::limits::MAX_SESSIONS;
-use flexlog_net::{ClientConnection, tcp};
 use flexlog_protocol::{ClusterId, ShardId};
 use flexlog_testkit::wait::{PATIENCE, soon};
 use flexlog_testkit::{On, Server, free_port, http, text, until};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flexlog_net::{ClientConnection, Connect};
 use flexlog_protocol::api::{
     Answer, AppendRequest, ColorInfo, Failure, Hello, NewColor, Placement, Request, Retention, RetentionChange, Role,
 };
-use flexlog_net::{ClientConnection, Connect};
 use flexlog_protocol::transfer::{Ask, Command, Finish};
 use flexlog_protocol::{
     Append, Assign, ClusterId, Color, Condition, Epoch, Note, Record, SeqNum, SessionId, ShardId, Tag, Token, limits,
@@ -232,9 +232,8 @@ async fn the_previous_release_is_told_the_first_record_since_a_time() {
     let mut talk = Talk::to(&cluster).await;
     let mut numbers = Vec::new();
     for secs in [100, 200, 300] {
-        let record =
-            flexlog_protocol::Record::new("x").unwrap().with_time(std::time::UNIX_EPOCH + Duration::from_secs(secs));
-        numbers.push(log.append(record).await.unwrap());
+        let record = Record::new("x").unwrap().with_time(std::time::UNIX_EPOCH + Duration::from_secs(secs));
+        numbers.push(log.append_record(record).await.unwrap());
     }
     for (secs, expected) in [(1, numbers[0]), (101, numbers[1]), (300, numbers[2]), (u64::MAX, numbers[2].above())] {
         assert_eq!(since(&mut talk, log.color(), secs).await, expected);

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flexlog_net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::link::LinkFrame;
-use flexlog_net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::wire::Message as _;
 use flexlog_protocol::{ClusterId, Epoch, Incarnation, Position, ReplicaId, SeqNum, ShardId};

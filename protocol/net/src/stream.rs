@@ -14,7 +14,9 @@ use super::frame::{FrameError, FrameReader, FrameWriter};
 use super::proof::{Direction, Encryption, NodeClaim, Proof, SharedKey, Side, TAG_BYTES, Transcript, put_frame};
 use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender, Shown, address};
 use flexlog_protocol::api::{Hello, Role, Welcome};
-use flexlog_protocol::wire::{self, Capabilities, HEADER_BYTES, HelloExtras, MAX_HANDSHAKE_BYTES, Message, Offer, Reply};
+use flexlog_protocol::wire::{
+    self, Capabilities, HEADER_BYTES, HelloExtras, MAX_HANDSHAKE_BYTES, Message, Offer, Reply,
+};
 
 /// Gives up on a handshake with `address` after `patience`.
 pub(super) async fn with_timeout<T>(

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use flexlog_net::tcp::raise_backlog;
 use flexlog_net::open_files::Slot;
+use flexlog_net::tcp::raise_backlog;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;

@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use flexlog_net::pem::read_pem;
-use flexlog_protocol::small_file::secret_path;
 use flexlog_net::watcher::{Check, Watcher};
+use flexlog_protocol::small_file::secret_path;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use flexlog_client::{Client, Dialer, Event};
 use flexlog_history::Operation;
-use flexlog_protocol::SeqNum;
 use flexlog_net::tls::{self, Credentials};
 use flexlog_net::{Connect, tcp};
+use flexlog_protocol::SeqNum;
 
 /// The timeout of clients and of waits for a cluster.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -351,8 +351,7 @@ impl History {
         let (shard, color) = (shard_of(token.shard), append.color());
         let is_gone = |number| self.is_dropped(shard, color) || self.may_lack(shard, color, number);
         let has_restarted = self.sent.get(&token).is_some_and(|sent| self.started.get(&member) > Some(&sent.event));
-        (has_restarted || !self.ledgers[member].has_ever_staged(token))
-            && numbers(*first, append.count()).any(is_gone)
+        (has_restarted || !self.ledgers[member].has_ever_staged(token)) && numbers(*first, append.count()).any(is_gone)
     }
 
     /// What a settled number names.

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::small_file;
 use flexlog_net::watcher::{Check, Watcher};
+use flexlog_protocol::small_file;
 use parking_lot::Mutex;
 
 use super::key::{KeyError, KeySet, parse_secret_or_pem};

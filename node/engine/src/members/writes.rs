@@ -21,7 +21,12 @@ pub(crate) enum Outcome {
 
 impl<S: LogStore> Member<S> {
     /// Submits a write. `announced` is the space that the members assume. The caller refuses an append.
-    pub(crate) fn write(&mut self, write: &Persist, announced: Room, router: &mut Router) -> Result<Outcome, StoreError> {
+    pub(crate) fn write(
+        &mut self,
+        write: &Persist,
+        announced: Room,
+        router: &mut Router,
+    ) -> Result<Outcome, StoreError> {
         let result = match write {
             Persist::Stage(append) if self.refusing.stands_before(append) => return Ok(Outcome::Refused),
             Persist::Stage(append) if self.replica.is_numbered(append.token()) => {
@@ -140,30 +145,29 @@ impl<S: LogStore> Member<S> {
 
     /// Asks the replica for the pages of tags, the tag journal and the checkpoint that are due.
     pub(crate) fn request_checkpoint(&mut self, router: &mut Router) {
-            if self.failed.is_none() && self.replica.wants_pages() {
-                router.tell_member(self.index, Input::Tick);
-            }
-            if self.failed.is_none()
-                && let Some(store) = self.store.journal().and_then(|journal| journal.ready())
-                && self.replica.wants_journal_rewrite(store.is_damaged)
-            {
-                mark!("a tag journal is rewritten");
-                router.tell_member(self.index, Input::JournalReady(store));
-            }
-            // Wait until the previous checkpoint is durable: only then does the store know whether it needs another.
-            // Entries are not held back as appends are, so a store that is short of space cannot wait for a pause.
-            let is_due = || self.store.room() != Room::Enough && !self.replica.is_writing_checkpoint();
-            let may_write = !self.checkpoint_blocked && self.failed.is_none();
-            // A replica without a leader learns of no new commits, so a checkpoint gains nothing, unless the replica is
-            // a learner or is waiting for records: then it frees the space of records that moved to SSD files.
-            let replica = &self.replica;
-            let is_useful = replica.is_led() || replica.is_learning() || replica.is_waiting_for_records();
-            // The request repeats immediately until the checkpoint is written, so never request one that cannot be
-            // written.
-            let is_wanted =
-                may_write && is_useful && replica.may_write_checkpoint() && self.store.checkpoint_wanted();
-            if is_wanted && (self.fence.is_none() || is_due()) {
-                router.tell_member(self.index, Input::CheckpointWanted);
-            }
+        if self.failed.is_none() && self.replica.wants_pages() {
+            router.tell_member(self.index, Input::Tick);
+        }
+        if self.failed.is_none()
+            && let Some(store) = self.store.journal().and_then(|journal| journal.ready())
+            && self.replica.wants_journal_rewrite(store.is_damaged)
+        {
+            mark!("a tag journal is rewritten");
+            router.tell_member(self.index, Input::JournalReady(store));
+        }
+        // Wait until the previous checkpoint is durable: only then does the store know whether it needs another.
+        // Entries are not held back as appends are, so a store that is short of space cannot wait for a pause.
+        let is_due = || self.store.room() != Room::Enough && !self.replica.is_writing_checkpoint();
+        let may_write = !self.checkpoint_blocked && self.failed.is_none();
+        // A replica without a leader learns of no new commits, so a checkpoint gains nothing, unless the replica is
+        // a learner or is waiting for records: then it frees the space of records that moved to SSD files.
+        let replica = &self.replica;
+        let is_useful = replica.is_led() || replica.is_learning() || replica.is_waiting_for_records();
+        // The request repeats immediately until the checkpoint is written, so never request one that cannot be
+        // written.
+        let is_wanted = may_write && is_useful && replica.may_write_checkpoint() && self.store.checkpoint_wanted();
+        if is_wanted && (self.fence.is_none() || is_due()) {
+            router.tell_member(self.index, Input::CheckpointWanted);
+        }
     }
 }

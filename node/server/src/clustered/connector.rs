@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use flexlog_net::{Accepted, ConnectError, NodeClaim, Shown};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Role;
-use flexlog_net::{Accepted, ConnectError, NodeClaim, Shown};
 use flexlog_tree_config::raft::{Connect, Host};
 use flexlog_tree_config::served::AskingConnection;
 

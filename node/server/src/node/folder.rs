@@ -16,9 +16,9 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use flexlog_net as net;
 use flexlog_protocol::disk::{private, space};
 use flexlog_protocol::{ClusterId, ReplicaId, address, disk};
-use flexlog_net as net;
 use flexlog_tree_config::record::Voter;
 use serde::{Deserialize, Serialize};
 

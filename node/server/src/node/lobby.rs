@@ -11,9 +11,9 @@ use bytes::Bytes;
 use flexlog_admin::control::Control;
 use flexlog_admin::health::LOBBY;
 use flexlog_admin::node::NodeList;
+use flexlog_net::{self as net, NetError, NodeClaim, NodeConnection, Shown};
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
 use flexlog_protocol::api::{Answer, Failure, Hello, Request, Role, Status};
-use flexlog_net::{self as net, NetError, NodeClaim, NodeConnection, Shown};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use flexlog_protocol::api::{Hello, Role};
 use flexlog_net::{ConnectError, Shown};
+use flexlog_protocol::api::{Hello, Role};
 use flexlog_tree_config::operations;
 use flexlog_tree_config::raft::{FoundError, Host, Locator};
 use flexlog_tree_config::record::Voter;

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby, has_dropped_replica, witnesses};
 use flexlog_engine::{Claimed, Duty, PositionConfig, ShardConfig};
-use flexlog_protocol::api::{Answer, PositionStatus, Request};
 use flexlog_net::{ConnectError, Connection};
+use flexlog_protocol::api::{Answer, PositionStatus, Request};
 use flexlog_protocol::{Epoch, Incarnation, Position, Time};
 use flexlog_tree_config::nodes;
 use flexlog_tree_config::operations::{self, OperationError, Tree};

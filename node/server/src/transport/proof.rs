@@ -5,10 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{Hello, Role};
 use flexlog_net::proof::{Cipher, Proof, SharedKey, TAG_BYTES};
 use flexlog_net::{ConnectError, Connection, tcp};
+use flexlog_protocol::access::AccessRefusal;
+use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::wire::Message;
 use flexlog_protocol::wire::text::is_cluster_mismatch;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};

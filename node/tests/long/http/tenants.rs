@@ -4,9 +4,9 @@ use std::mem::discriminant;
 use std::thread;
 
 use flexlog_client::{Client, ColorSpec};
+use flexlog_net::{ClientConnection, tcp};
 use flexlog_protocol::access::AccessRequest;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Hello, Request};
-use flexlog_net::{ClientConnection, tcp};
 use flexlog_protocol::{Append, ClusterId, Condition, Record, SeqNum, Tag, Token};
 use flexlog_testkit::json_lines;
 use serde_json::{Value, json};

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use flexlog_client::Client;
-use flexlog_protocol::api::{Hello, Request};
 use flexlog_net::{Connect, tcp};
+use flexlog_protocol::api::{Hello, Request};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
 use flexlog_testkit::cluster::{ClusterFile, Plan};
 use flexlog_testkit::process::{Guard, Process};

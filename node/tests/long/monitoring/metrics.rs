@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use flexlog_client::{Client, Condition, Record, SeqNum};
+use flexlog_net::{Connect, tcp};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Answer, Hello, Request};
-use flexlog_net::{Connect, tcp};
 use flexlog_testkit::{On, folder};
 
 use super::scrape::{PATIENCE, start};

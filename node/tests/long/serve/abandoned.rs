@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use flexlog_client::{AtomicAppendError, Client, ColorInfo, Condition, Log, ReadOutcome, Record, SeqNum};
+use flexlog_net::tcp;
 use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::limits::MAX_DECISIONS;
-use flexlog_net::tcp;
 use flexlog_protocol::{ClusterId, Note, Token};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::wait::{PATIENCE, eventually};

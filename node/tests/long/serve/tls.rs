@@ -5,10 +5,10 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use flexlog_net::tls::{Credentials, connect_via};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Answer, Hello, Request};
-use flexlog_net::tls::{Credentials, connect_via};
 use flexlog_testkit::nodes::{Nodes, Plan};
 use flexlog_testkit::wait::PATIENCE;
 use flexlog_testkit::{binary, outcome, require, turn};

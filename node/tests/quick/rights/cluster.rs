@@ -1,9 +1,9 @@
 //! Rights in a cluster of several processes over TCP.
 
 use flexlog_client::SeqNum;
+use flexlog_net::{Connection, tcp};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Answer, Hello, Request};
-use flexlog_net::{Connection, tcp};
 use flexlog_testkit::cluster::{Cluster, Plan};
 use flexlog_testkit::{On, folder, turn};
 use rustix::process::{Signal, kill_process};

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use flexlog_client::{Client, ColorInfo, ColorSpec};
+use flexlog_net::{ClientConnection, tcp};
 use flexlog_protocol::access::AccessRequest;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Hello, Request};
-use flexlog_net::{ClientConnection, tcp};
 use flexlog_protocol::{Append, ClusterId, Color, Condition, Note, Record, SeqNum, SessionId, Tag, Token};
 use flexlog_testkit::cluster::{Cluster, Plan};
 use flexlog_testkit::{On, folder, text, until};

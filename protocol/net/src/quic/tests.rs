@@ -16,10 +16,10 @@ use uuid::Uuid;
 use super::certificate::{Certificate, Moment};
 use super::credentials::Material;
 use super::*;
-use flexlog_protocol::api::{Answer, Request, Welcome};
-use flexlog_protocol::ids::ClusterId;
 use crate::tls::ALPN;
 use crate::tls::verify::Trust;
+use flexlog_protocol::api::{Answer, Request, Welcome};
+use flexlog_protocol::ids::ClusterId;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const HOSTS: &[&str] = &["localhost", "127.0.0.1", "::1"];

@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use super::credentials::Side;
 use super::{Authority, Credentials, DialFailure, TlsHalves};
-use flexlog_protocol::api::Hello;
 use crate::{ClientConnection, Connect, ConnectError, address, quic};
+use flexlog_protocol::api::Hello;
 
 /// How long QUIC is tried alone where it worked before.
 const QUIC_HEAD_START: Duration = Duration::from_millis(250);

@@ -10,10 +10,10 @@ use rcgen::{DistinguishedName, KeyPair};
 use tokio::net::TcpListener;
 
 use super::*;
-use flexlog_protocol::api::{Answer, Request};
-use flexlog_protocol::ids::ClusterId;
 use crate::quic::tests::{Ca, HOSTS, VALID_DAYS, params};
 use crate::{ClientConnection, Connect as _, quic};
+use flexlog_protocol::api::{Answer, Request};
+use flexlog_protocol::ids::ClusterId;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

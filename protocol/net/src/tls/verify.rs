@@ -68,11 +68,7 @@ impl Trust {
     }
 
     /// Checks this side's own certificate as a peer would. The error says why it would be refused.
-    pub(crate) fn check(
-        &self,
-        own: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-    ) -> Result<(), String> {
+    pub(crate) fn check(&self, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), String> {
         match self.clients.verify_client_cert(own, intermediates, UnixTime::now()) {
             Ok(_) => Ok(()),
             Err(Error::InvalidCertificate(error)) => Err(self.explain(own, &error)),
@@ -297,11 +293,7 @@ pub(super) fn tls_refusal(error: &Error, own: Option<&Certificate>, trust: &Trus
 }
 
 /// Like [`tls_refusal`], for QUIC. `None` if `error` is about something else.
-pub(crate) fn quic_refusal(
-    error: &ConnectionError,
-    own: Option<&Certificate>,
-    trust: &Trust,
-) -> Option<String> {
+pub(crate) fn quic_refusal(error: &ConnectionError, own: Option<&Certificate>, trust: &Trust) -> Option<String> {
     match error {
         // This side refused the peer.
         ConnectionError::TransportError(error) => {

@@ -46,7 +46,7 @@ impl Failure {
 }
 
 /// The code in the reason for refusing or closing a connection.
-pub(crate) fn code_of_reason(reason: &str) -> FailureCode {
+pub fn code_of_reason(reason: &str) -> FailureCode {
     match AccessRefusal::of_text(reason) {
         Some(refusal) => refusal.into(),
         None if is_cluster_mismatch(reason) => FailureCode::OtherCluster,

@@ -182,7 +182,8 @@ fn bugs_in_pages_of_tags_are_caught() {
 
 #[test]
 fn jobs_that_delete_too_much_are_caught() {
-    let bugs = [Bug::RetentionIgnoresCompaction, Bug::CompactionIgnoresTags, Bug::KeysExpireEarly, Bug::ClocksLookAlike];
+    let bugs =
+        [Bug::RetentionIgnoresCompaction, Bug::CompactionIgnoresTags, Bug::KeysExpireEarly, Bug::ClocksLookAlike];
     assert_eq!(bugs.map(finds), [None, None, None, None]);
 }
 

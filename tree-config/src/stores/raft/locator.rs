@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use flexlog_protocol::ClusterId;
 use flexlog_net::{ConnectError, Connection, NetError, Receiver};
+use flexlog_protocol::ClusterId;
 use futures::StreamExt;
 use futures::future::Either;
 use futures::stream::FuturesUnordered;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
-use flexlog_protocol::ClusterId;
 use flexlog_net::{Connection, NetError, Receiver};
+use flexlog_protocol::ClusterId;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};

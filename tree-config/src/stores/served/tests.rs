@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use flexlog_protocol::api::Hello;
 use flexlog_net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
+use flexlog_protocol::api::Hello;
 use flexlog_protocol::wire::Message;
 use flexlog_protocol::{ClusterId, Color};
 use tempfile::TempDir;

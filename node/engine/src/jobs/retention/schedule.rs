@@ -70,9 +70,9 @@ mod tests {
             let visited = [1, 2, 3, 4, 51].map(|now| {
                 let colors = schedule.round(now, usize::MAX);
                 for &color in &colors {
-                    let bytes = if color == Color(0) { now } else { 0 };
+                    let bytes = if color == Color(0) { now as u64 } else { 0 };
                     if !schedule.has_changed(color, (bytes, SeqNum::MIN)) {
-                        schedule.park(color, Some(50 + color.0));
+                        schedule.park(color, Some(50 + color.0 as i64));
                     }
                 }
                 colors.len()

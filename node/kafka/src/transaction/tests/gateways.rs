@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_client::{Client, ClientConnection, Connect, ConnectError, Dialer, Hello};
+use flexlog_net::{Connection, NetError, Receiver, Sender, tcp};
 use flexlog_protocol::Record;
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_net::{Connection, NetError, Receiver, Sender, tcp};
 use flexlog_protocol::transaction::Note;
 use flexlog_service::freeze::Freezes;
 use flexlog_testkit::wait::{PATIENCE, poll, until};

@@ -19,11 +19,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flexlog_net::open_files;
+use flexlog_net::{NodeClaim, Shown};
 use flexlog_protocol::access::{AccessRefusal, AccessRequest, partition_of};
 use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_net::{NodeClaim, Shown};
 use flexlog_protocol::{Color, topic};
-use flexlog_net::open_files;
 use flexlog_tree_config::access::{ANYONE, Policy, composed};
 use flexlog_tree_config::{ColorName, Metadata, Revision};
 use quick_cache::unsync::Cache;

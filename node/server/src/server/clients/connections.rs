@@ -9,10 +9,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_engine::OWN;
+use flexlog_net::open_files::Reserved;
+use flexlog_net::{self as net, Accepted, NodeClaim, NodeConnection, Shown, in_process};
 use flexlog_protocol::ShardId;
 use flexlog_protocol::api::{Answer, Hello, Request, Role};
-use flexlog_net::{self as net, Accepted, NodeClaim, NodeConnection, Shown, in_process};
-use flexlog_net::open_files::Reserved;
 use flexlog_replica::ConnId;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::mpsc;

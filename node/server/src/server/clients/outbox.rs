@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_engine::{FULL_BYTES, cost};
-use flexlog_protocol::api::{Answer, Request};
 use flexlog_net::NetError;
+use flexlog_protocol::api::{Answer, Request};
 use tokio::sync::Notify;
 
 use crate::metrics::{Meter, Report};

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::rc::Rc;
 
-use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_net::{Connection, NetError};
+use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::{Color, ShardId};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;

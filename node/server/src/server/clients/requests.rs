@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use flexlog_admin::control::Control;
 use flexlog_protocol::Color;
-use flexlog_protocol::api::{
-    Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, Request, RequestId, Retention,
-};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, Request, RequestId, Retention};
 use flexlog_protocol::labels::LabelRequest;
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_replica::ConnId;
@@ -230,7 +228,13 @@ impl Dispatcher {
     }
 
     /// Answers a [`metadata_request`].
-    pub(crate) async fn ask_metadata(&self, client: &Rc<Client>, id: RequestId, request: Request, viewer: Option<Viewer>) {
+    pub(crate) async fn ask_metadata(
+        &self,
+        client: &Rc<Client>,
+        id: RequestId,
+        request: Request,
+        viewer: Option<Viewer>,
+    ) {
         self.driver.run();
         let is_creation = self.is_creation(&request).await;
         let permit = is_creation.then(|| Arc::clone(&self.creation_permits).try_acquire_owned().ok()).flatten();

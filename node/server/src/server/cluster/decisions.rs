@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use flexlog_admin::control::Control;
 use flexlog_engine::jobs::abandoned::{Part, Sweep};
-use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_net::{ClientConnection, NodeConnection, in_process};
+use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::{Color, Note, ShardId, Token};
 use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations;

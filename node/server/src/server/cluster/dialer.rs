@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use flexlog_admin::Cluster;
 use flexlog_client::Client;
+use flexlog_net::{ClientConnection, ConnectError};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Role;
-use flexlog_net::{ClientConnection, ConnectError};
 use flexlog_tree_config::record::ReplicaRecord;
 use tokio::time::timeout;
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Hello, Request, Status};
 use flexlog_net::{Accepted, ClientConnection, NodeConnection, in_process};
+use flexlog_protocol::api::{Hello, Request, Status};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 

@@ -11,8 +11,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Hello, Request, Role, Status};
 use flexlog_net::{ClientConnection, ConnectError, in_process};
+use flexlog_protocol::api::{Hello, Request, Role, Status};
 use flexlog_protocol::{ClusterId, Position, ShardId};
 use flexlog_tree_config::Revision;
 use flexlog_tree_config::operations::Tree;

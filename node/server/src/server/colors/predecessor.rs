@@ -10,9 +10,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_admin::control::Control;
+use flexlog_net::{ClientConnection, ConnectError};
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::backoff::Backoff;
-use flexlog_net::{ClientConnection, ConnectError};
 use flexlog_protocol::{Color, ReplicaId, ShardId, address};
 use flexlog_tree_config::ColorRecord;
 use flexlog_tree_config::nodes::NodeState;

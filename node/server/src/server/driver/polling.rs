@@ -4,8 +4,8 @@
 
 use std::cell::Cell;
 
-use flexlog_protocol::Time;
 use flexlog_net::shm;
+use flexlog_protocol::Time;
 use tokio::sync::Notify;
 
 use crate::logging;

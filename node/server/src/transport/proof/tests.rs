@@ -1,9 +1,9 @@
 use std::fs;
 use std::path::Path;
 
+use flexlog_net::{ClientConnection, NodeClaim, NodeConnection};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_net::{ClientConnection, NodeClaim, NodeConnection};
 use flexlog_tree_config::level::{BASE_LEVEL, LEVEL};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_client::{ClientConnection, Connect, ConnectError, Dialer, Hello};
-use flexlog_protocol::api::{Answer, Request};
 use flexlog_net::{Connection, NetError, Receiver, Sender, tcp};
+use flexlog_protocol::api::{Answer, Request};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flexlog_net::{ConnectError, Connection, NetError, Receiver, Sender};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
-use flexlog_net::{ConnectError, Connection, NetError, Receiver, Sender};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

@@ -34,18 +34,18 @@ impl Viewer {
     /// Authorizes the color that a request may create. Clients ask to create a color even if they only read, so a
     /// lookup without that right becomes a plain one.
     pub(super) async fn authorize_creation(&mut self, request: &mut Request) -> Result<(), Failure> {
-        let (name, labels) = match request {
-            Request::Lookup { name, create: create @ Some(_), .. } => {
-                let name = composed(name);
-                let is_allowed = self.rights.allows(&self.caller, Action::Create, &name, None).await?;
-                let refusal = create.take_if(|_| !is_allowed).map(|_| self.caller.refusal(Action::Create, Some(&name)));
-                self.creation = Some((name.into(), refusal));
-                return Ok(());
-            }
+        if let Request::Lookup { name, create: create @ Some(_), .. } = request {
+            let name = composed(name);
+            let is_allowed = self.rights.allows(&self.caller, Action::Create, &name, None).await?;
+            let refusal = create.take_if(|_| !is_allowed).map(|_| self.caller.refusal(Action::Create, Some(&name)));
+            self.creation = Some((name.into(), refusal));
+        }
+        let (name, labels) = match &*request {
             Request::CreateColor { color, .. } => (&color.name, &color.labels),
-            Request::Labels { request, .. } if let LabelRequest::Create { name, labels, .. } = &**request => {
-                (name, labels)
-            }
+            Request::Labels { request, .. } => match &**request {
+                LabelRequest::Create { name, labels, .. } => (name, labels),
+                _ => return Ok(()),
+            },
             _ => return Ok(()),
         };
         let name = composed(name);
@@ -63,7 +63,10 @@ impl Viewer {
     }
 
     /// Audits the creation of a color, and names the missing right if that has prevented it.
-    pub(crate) fn filter_lookup(&self, found: Result<(ColorInfo, bool), Failure>) -> Result<(ColorInfo, bool), Failure> {
+    pub(crate) fn filter_lookup(
+        &self,
+        found: Result<(ColorInfo, bool), Failure>,
+    ) -> Result<(ColorInfo, bool), Failure> {
         match (&self.creation, &found) {
             (Some((name, None)), Ok((_, true))) => self.audit(Action::Create, Arc::clone(name), Outcome::Allowed),
             (Some((name, Some(refusal))), Err(Failure::NoSuchColor(_))) => {
@@ -96,18 +99,18 @@ impl Viewer {
         if self.caller.is_admin() {
             return;
         }
-    status.directory.clear();
-    status.warnings.clear();
-    status.links.clear();
-    for job in &mut status.jobs {
-        job.error.clear();
+        status.directory.clear();
+        status.warnings.clear();
+        status.links.clear();
+        for job in &mut status.jobs {
+            job.error.clear();
+        }
+        status.tree.stale.iter_mut().for_each(|why| "the metadata does not answer".clone_into(why));
+        for replica in status.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
+            replica.path.clear();
+            replica.shortage.clear();
+        }
     }
-    status.tree.stale.iter_mut().for_each(|why| "the metadata does not answer".clone_into(why));
-    for replica in status.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
-        replica.path.clear();
-        replica.shortage.clear();
-    }
-}
 
     pub(crate) fn filter_nodes(&self, list: &mut NodeList) {
         if let Some(load) = &mut list.load {
