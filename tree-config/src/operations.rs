@@ -37,7 +37,7 @@ pub use self::adopt::{adopt, adopt_as, agree};
 pub use self::create::{
     Deletions, create_color, is_created_since_forgetting, try_create_color, try_create_color_with_labels,
 };
-pub use self::delete::{delete_color, deleted_colors, end_forwarding, forget_colors, forgettable, tombstones};
+pub use self::delete::{delete_color, deleted_colors, end_forwarding, forgettable, tombstones};
 pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::finalize::finalize;
 pub use self::grow::{add_shard, remove_shard};

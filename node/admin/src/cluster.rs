@@ -105,7 +105,10 @@ impl Cluster {
     }
 
     /// Sends a command to a shard. Returns whether it was accepted.
-    pub(crate) async fn try_command(&self, shard: ShardId, command: Command) -> Result<bool, Error> {
+    ///
+    /// # Errors
+    /// Those of the request.
+    pub async fn try_command(&self, shard: ShardId, command: Command) -> Result<bool, Error> {
         match self.client.ask_shard(shard, Ask::Command(command)).await? {
             Answer::Noted { commit, .. } => Ok(commit),
             _ => Err(Error::Unexpected(self.client.address())),

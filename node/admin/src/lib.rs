@@ -22,7 +22,6 @@ pub mod control;
 pub mod cut;
 pub mod drain;
 mod error;
-pub mod forget;
 pub mod health;
 pub mod import;
 pub mod lost;

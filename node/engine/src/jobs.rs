@@ -9,6 +9,7 @@
 pub mod abandoned;
 pub mod clock;
 pub mod compaction;
+pub mod forgetting;
 pub mod keys;
 pub mod reaper;
 mod requests;

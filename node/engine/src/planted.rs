@@ -20,6 +20,10 @@ pub enum Bug {
     RetentionIgnoresCompaction,
     /// Compaction removes the records that tags need.
     CompactionIgnoresTags,
-    /// An idempotency key expires at half of its lifetime.
+    /// An idempotency key expires at a quarter of its lifetime.
     KeysExpireEarly,
+    /// A wide color's tombstone is removed when its first shard has forgotten it.
+    ForgottenByOneShard,
+    /// Servers still pass on requests for a moved color when its shard forgets it.
+    ForgottenWhileForwarded,
 }

@@ -160,9 +160,9 @@ pub enum Bug {
     RecreatedInOlderEpoch,
     /// The creation of a color ignores the epoch of the forgotten ones.
     ForgottenEpochIgnored,
-    /// A wide color's tombstone is removed when its first shard has forgotten it.
+    /// See [`JobBug::ForgottenByOneShard`].
     ForgottenByOneShard,
-    /// Servers still pass on requests for a moved color when its shard forgets it.
+    /// See [`JobBug::ForgottenWhileForwarded`].
     ForgottenWhileForwarded,
     /// A restored color continues above its backup, but not above the deleted color of its name.
     RestoredInOldEpoch,
@@ -422,6 +422,8 @@ impl Bug {
             Some(Self::RetentionIgnoresCompaction) => plant(Some(JobBug::RetentionIgnoresCompaction)),
             Some(Self::CompactionIgnoresTags) => plant(Some(JobBug::CompactionIgnoresTags)),
             Some(Self::KeysExpireEarly) => plant(Some(JobBug::KeysExpireEarly)),
+            Some(Self::ForgottenByOneShard) => plant(Some(JobBug::ForgottenByOneShard)),
+            Some(Self::ForgottenWhileForwarded) => plant(Some(JobBug::ForgottenWhileForwarded)),
             _ => plant(bug.filter(|bug| *bug == Self::RestartForgetsCommit)),
         }
     }

@@ -168,15 +168,11 @@ pub async fn end_forwarding(
 }
 
 /// Removes the tombstones of colors that their shards have forgotten. Returns an upper bound of their epochs, which
-/// replaces them as [`ClusterRecord::forgotten_epoch`]. Safe to repeat after a commit in doubt.
+/// replaces them as [`ClusterRecord::forgotten_epoch`]. Safe to repeat after a commit in doubt. The tombstones are read
+/// from a `copy` that follows the store.
 ///
 /// # Errors
 /// A read or the commit failed.
-pub async fn forget_colors(store: &dyn Metadata, colors: &[Color]) -> Result<Epoch, OperationError> {
-    forget_listed(store, store, colors).await
-}
-
-/// Like [`forget_colors`], but reads the tombstones from a `copy` that follows the store.
 pub async fn forget_listed(
     store: &dyn Metadata,
     copy: &dyn Metadata,

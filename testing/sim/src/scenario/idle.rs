@@ -114,7 +114,7 @@ fn many_colors_are_idle(play: &mut Play<'_>) -> Checked {
     play.appends_to(&colors[6..7])?;
     let forgotten = colors[7];
     play.world.color_deleted(forgotten)?;
-    play.performs("the shard forgets a color", |port| forget_on(port, forgotten, vec![0], false))?;
+    play.performs("the shard forgets a color", |port| forget_on(port, forgotten, 0, false))?;
     play.world.transfers.forgotten.extend([forgotten]);
     play.appends()?;
     play.world.max_visits = None;

@@ -1,12 +1,16 @@
 //! Creates, moves, deletes, forgets and restores colors. The decisions are the product's metadata operations, called
 //! in the server's order. Clients keep using a color after its deletion, and for a while after it is forgotten.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use flexlog_engine::jobs::JobError;
+use flexlog_engine::jobs::forgetting::{Cluster, LAST_ATTEMPT, forget_batch, forget_color};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
-use flexlog_protocol::{Color, Epoch, Position, SeqNum};
+use flexlog_protocol::{Color, Epoch, Position, SeqNum, ShardId};
 use flexlog_tree_config::operations::{self, DeletionBound, Deletions, Placement};
-use flexlog_tree_config::{ColorName, ColorRecord};
+use flexlog_tree_config::{ColorName, ColorRecord, Metadata};
+use futures::FutureExt;
 
 use super::Checked;
 use super::pace::Pace;
@@ -17,7 +21,7 @@ use crate::invariants::{i15_moves_keep_everything as i15, liveness};
 use crate::shape::{place_of, position_of, shard_id, shard_of};
 use crate::transfers::Move;
 use crate::transfers::mover::{self, Contents};
-use crate::transfers::tool::{Port, Step};
+use crate::transfers::tool::{Port, Step, Stop};
 use crate::world::World;
 
 pub(super) struct Operator<'a, 'w> {
@@ -195,35 +199,17 @@ impl<'a, 'w> Operator<'a, 'w> {
 
     /// Forgets a batch, if there are at least `threshold` tombstones for it.
     pub(super) fn forget(&mut self, threshold: usize) -> Checked {
-        let tombstones = done(operations::forgettable(&self.store))?;
-        if tombstones.len() < threshold {
+        if done(operations::forgettable(&self.store))?.len() < threshold {
             return Ok(());
         }
-        if !self.world().is_bug(Bug::ForgottenWhileForwarded) {
-            done(operations::end_forwarding(&self.store, &tombstones))?;
-            self.announce_tombstones()?;
-        }
-        let tree = done(operations::tree(&self.store))?;
-        for record in &tombstones {
-            let mut shards = shards_of(record);
-            shards.retain(|shard| tree.shard(shard_id(*shard)).is_some());
-            if self.world().is_bug(Bug::ForgottenByOneShard) {
-                shards.truncate(1);
-            }
-            let repeats_drop = self.world().chooser.one_in(4);
-            self.pace
-                .perform("shards forget a color", |port| forget_on(port, record.color, shards.clone(), repeats_drop))?;
-        }
-        self.pace.pass("clients use colors that only have tombstones", 2)?;
-        let colors: Vec<_> = tombstones.iter().map(|record| record.color).collect();
-        let latest = done(operations::forget_colors(&self.store, &colors))?;
+        let tombstones = done(operations::tombstones(&self.store))?;
+        // The root's holder may crash before the last step.
+        let renews = self.world().chooser.one_in(2);
+        let holder = RootHolder { store: self.store.clone(), renews, operator: RefCell::new((&mut *self, Ok(()))) };
+        let forgotten = forget_batch(&holder, tombstones).now_or_never();
+        holder.operator.into_inner().1?;
+        let colors = present(forgotten.and_then(Result::ok))?;
         self.world().transfers.forgotten.extend(&colors);
-        // The root's holder may crash before this last step.
-        if self.world().chooser.one_in(2) {
-            for record in &tree.positions {
-                done(operations::want_epoch(&self.store, record.position, latest))?;
-            }
-        }
         self.pace.pass("clients use forgotten colors", 3)?;
         self.retire(&colors);
         Ok(())
@@ -247,14 +233,69 @@ impl<'a, 'w> Operator<'a, 'w> {
     }
 }
 
+/// The cluster of a batch. Each of its steps takes turns until it has succeeded.
+struct RootHolder<'o, 'a, 'w> {
+    store: Memory,
+    renews: bool,
+    /// With the first violation.
+    operator: RefCell<(&'o mut Operator<'a, 'w>, Checked)>,
+}
+
+impl RootHolder<'_, '_, '_> {
+    fn step(&self, act: impl FnOnce(&mut Operator<'_, '_>) -> Checked) {
+        let (operator, checked) = &mut *self.operator.borrow_mut();
+        if checked.is_ok() {
+            *checked = act(operator);
+        }
+    }
+}
+
+impl Cluster for RootHolder<'_, '_, '_> {
+    fn metadata(&self) -> &dyn Metadata {
+        &self.store
+    }
+
+    fn local_copy(&self) -> &dyn Metadata {
+        &self.store
+    }
+
+    async fn settle(&self, _: &[ColorRecord]) {
+        self.step(|operator| operator.announce_tombstones());
+    }
+
+    async fn shards(&self) -> Result<Vec<ShardId>, JobError> {
+        Ok(operations::tree(&self.store).await?.shards.iter().map(|record| record.shard).collect())
+    }
+
+    async fn forget_on(&self, shard: ShardId, colors: &[Color]) -> Result<(), JobError> {
+        for &color in colors {
+            self.step(|operator| {
+                let repeats_drop = operator.world().chooser.one_in(4);
+                let forget = |port| forget_on(port, color, shard_of(shard), repeats_drop);
+                operator.pace.perform("a shard forgets a color", forget)
+            });
+        }
+        self.step(|operator| operator.pace.pass("clients use colors that only have tombstones", 1));
+        Ok(())
+    }
+
+    fn on_forgotten(&self, _: &[Color]) {}
+
+    async fn renew(&self, position: Position, above: Epoch) {
+        if self.renews {
+            self.step(|_| done(operations::want_epoch(&self.store, position, above)).map(drop));
+        }
+    }
+}
+
 /// `repeats_drop`: the command of an earlier attempt arrives late.
-pub(super) async fn forget_on(port: Port, color: Color, shards: Vec<usize>, repeats_drop: bool) -> Step {
-    let enter = |phase| Command::Enter(PhaseChange { color, attempt: u64::MAX - 1, phase });
-    port.try_command(&port.members(&shards).await, enter(Phase::Closed)).await?;
-    port.command(&port.members(&shards).await, enter(Phase::Dropped)).await?;
-    port.try_command(&port.members(&shards).await, Command::Enter(PhaseChange::forget(color))).await?;
+pub(super) async fn forget_on(port: Port, color: Color, shard: usize, repeats_drop: bool) -> Step {
+    let send = async |command| -> Step<bool> { Ok(port.try_command(&port.members(&[shard]).await, command).await?[0]) };
+    if !forget_color(color, &send).await? {
+        return Err(Stop::GivesUp);
+    }
     if repeats_drop {
-        port.try_command(&port.members(&shards).await, enter(Phase::Dropped)).await?;
+        send(Command::Enter(PhaseChange { color, attempt: LAST_ATTEMPT, phase: Phase::Dropped })).await?;
     }
     Ok(())
 }

@@ -1,19 +1,14 @@
-//! Forgets deleted colors in batches, so that they take no metadata and no memory.
-//!
-//! The root's holder first has the shards discard their state, then removes the tombstones, and finally has every
-//! position claimed again, which drops the sequencers' counters. It keeps no state: each step is safe to repeat.
+//! Runs the [forgetting](flexlog_engine::jobs::forgetting) of deleted colors at the root's holder.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::error::Error;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flexlog_admin::Cluster;
-use flexlog_admin::forget::forget_on;
+use flexlog_engine::jobs::forgetting::{Cluster, forget_batch, forget_color};
 use flexlog_engine::jobs::{Job, JobError, Scope};
 use flexlog_protocol::backoff::Backoff;
-use flexlog_protocol::{Color, ShardId};
-use flexlog_tree_config::{ColorRecord, operations};
-use futures::future::join_all;
+use flexlog_protocol::{Color, Epoch, Position, ShardId};
+use flexlog_tree_config::{ColorRecord, Metadata, operations};
+use futures::future::try_join_all;
 use tokio::time::sleep;
 
 use super::{JobHost, SharedHost};
@@ -25,6 +20,8 @@ const BATCH: u64 = 4096;
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// The least age of a tombstone, by which requests that raced with the deletion have ended.
 const GRACE: Duration = Duration::from_secs(5);
+/// The most colors in flight at one shard.
+const IN_FLIGHT: usize = 64;
 /// Delay after a failed batch.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
@@ -60,8 +57,7 @@ impl Job<SharedHost> for Forgetter {
         let tombstones = host.catalog.deleted();
         self.kept = tombstones.min(self.kept);
         if tombstones - self.kept >= *self.batch.get_or_insert_with(batch_size) {
-            let forgotten =
-                forget_batch(host).await.map_err(|error| format!("cannot forget deleted colors: {error}"))?;
+            let forgotten = forget(host).await.map_err(|error| format!("cannot forget deleted colors: {error}"))?;
             self.kept = tombstones.saturating_sub(forgotten);
         }
         Ok(CHECK_EVERY)
@@ -69,35 +65,15 @@ impl Job<SharedHost> for Forgetter {
 }
 
 /// Returns the number of removed tombstones.
-async fn forget_batch(host: &JobHost) -> Result<u64, Box<dyn Error>> {
-    let metadata = host.catalog.metadata();
-    let local = host.catalog.local();
+async fn forget(host: &JobHost) -> Result<u64, JobError> {
     let ids: BTreeSet<Color> = host.catalog.tombstones().colors().collect();
-    let mut all = Vec::new();
+    let mut tombstones = Vec::new();
     for id in ids {
-        all.extend(operations::color(local, id).await?.filter(ColorRecord::is_tombstone));
+        tombstones.extend(operations::color(host.catalog.local(), id).await?.filter(ColorRecord::is_tombstone));
     }
-    let tombstones = operations::forgettable_among(metadata, all).await?;
     let (builder, connector) = (host.connect)();
-    let cluster = Cluster::new(builder.clone().connect_with(connector).await?, builder);
-    for ended in operations::end_forwarding(metadata, &tombstones).await? {
-        host.deleter.color_deleted(&ended);
-    }
-    sleep(GRACE).await;
-    let colors = forget_on_shards(&cluster, &tombstones).await?;
-    if colors.is_empty() {
-        return Ok(0);
-    }
-    let latest = operations::forget_listed(metadata, local, &colors).await?;
-    colors.iter().for_each(|color| host.deleter.color_forgotten(*color));
-    for record in operations::tree(metadata).await?.positions {
-        // The request stays in the metadata, so a position that is down follows later.
-        if let Err(why) = renew(&host.catalog, &host.mode, host.holder.as_ref(), record.position, latest).await {
-            logging::debug!(%why, "a position has not yet dropped the counters of forgotten colors");
-        }
-    }
-    logging::info!(colors = colors.len(), "forgot deleted colors");
-    Ok(colors.len() as u64)
+    let admin = flexlog_admin::Cluster::new(builder.clone().connect_with(connector).await?, builder);
+    Ok(forget_batch(&Connected { host, admin }, tombstones).await?.len() as u64)
 }
 
 fn batch_size() -> u64 {
@@ -109,18 +85,52 @@ fn batch_size() -> u64 {
     })
 }
 
-/// Returns the colors that all their shards have forgotten. A shard that is down holds back only its own.
-async fn forget_on_shards(cluster: &Cluster, tombstones: &[ColorRecord]) -> Result<Vec<Color>, Box<dyn Error>> {
-    // Removed shards are not listed, and have nothing to forget.
-    let shards = cluster.client().find_shards().await?;
-    let forget = async |shard: ShardId| {
-        let colors: Vec<_> = tombstones.iter().filter(|it| it.shards.contains(&shard)).map(|it| it.color).collect();
-        Some((shard, forget_on(cluster, shard, &colors).await.err()?))
-    };
-    let failed: BTreeMap<_, _> = join_all(shards.into_iter().map(forget)).await.into_iter().flatten().collect();
-    for (shard, error) in &failed {
-        logging::warn!(%shard, %error, "a shard cannot forget its deleted colors now; they stay for the next batch");
+struct Connected<'a> {
+    host: &'a JobHost,
+    admin: flexlog_admin::Cluster,
+}
+
+impl Cluster for Connected<'_> {
+    fn metadata(&self) -> &dyn Metadata {
+        self.host.catalog.metadata()
     }
-    let is_forgotten = |record: &&ColorRecord| record.shards.iter().all(|shard| !failed.contains_key(shard));
-    Ok(tombstones.iter().filter(is_forgotten).map(|record| record.color).collect())
+
+    fn local_copy(&self) -> &dyn Metadata {
+        self.host.catalog.local()
+    }
+
+    async fn settle(&self, ended: &[ColorRecord]) {
+        for record in ended {
+            self.host.deleter.color_deleted(record);
+        }
+        sleep(GRACE).await;
+    }
+
+    async fn shards(&self) -> Result<Vec<ShardId>, JobError> {
+        Ok(self.admin.client().find_shards().await?.into_iter().collect())
+    }
+
+    async fn forget_on(&self, shard: ShardId, colors: &[Color]) -> Result<(), JobError> {
+        let send = async |command| self.admin.try_command(shard, command).await;
+        for batch in colors.chunks(IN_FLIGHT) {
+            if try_join_all(batch.iter().map(|color| forget_color(*color, &send))).await?.contains(&false) {
+                return Err(flexlog_admin::Error::Refused(shard).into());
+            }
+        }
+        Ok(())
+    }
+
+    fn on_forgotten(&self, colors: &[Color]) {
+        for color in colors {
+            self.host.deleter.color_forgotten(*color);
+        }
+        logging::info!(colors = colors.len(), "forgot deleted colors");
+    }
+
+    async fn renew(&self, position: Position, above: Epoch) {
+        let JobHost { catalog, mode, holder, .. } = self.host;
+        if let Err(why) = renew(catalog, mode, holder.as_ref(), position, above).await {
+            logging::debug!(%why, "a position has not yet dropped the counters of forgotten colors");
+        }
+    }
 }
