@@ -97,6 +97,13 @@ fn list(out: &mut impl Write) -> io::Result<u64> {
 
 fn main() -> ExitCode {
     let (arguments, mut out) = (Arguments::parse(), io::stdout().lock());
+    if !cfg!(debug_assertions) {
+        let _ = writeln!(
+            out,
+            "warning: this build has no marks, tiny limits or assertions, so it finds fewer bugs, and a seed gives \
+             another run: build with `--profile checked`"
+        );
+    }
     let failures = if arguments.scenarios {
         list(&mut out)
     } else if let Some(seconds) = arguments.search {

@@ -36,8 +36,11 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Starts the clock.
+    /// Starts the clock, and warns if the simulator was built without its assertions.
     pub fn start() -> Self {
+        if !cfg!(debug_assertions) {
+            eprintln!("warning: this build has no assertions, so it finds fewer bugs: build with `--profile checked`");
+        }
         Self { start: Instant::now(), seeds: 0, counts: BTreeMap::new() }
     }
 
