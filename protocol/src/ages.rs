@@ -16,6 +16,8 @@ const TICK_MILLIS: u64 = 1000;
 /// A stamp is late by at most this part of its age, and this part of the age of its color's oldest record.
 const PARTS_OF_AGE: i64 = 8;
 const PARTS_OF_SPAN: i64 = 64;
+/// Up to this age, trimmed records keep stamps of their own: a Kafka producer's state outlasts its records.
+pub const TRIMMED_MILLIS: u64 = 900_000;
 
 /// Milliseconds since a shard's first reading. Records that came from elsewhere may be older.
 pub type ShardTime = i64;
@@ -90,6 +92,8 @@ pub struct Age {
 pub struct Ages {
     /// Both parts ascend strictly.
     stamps: Vec<(ShardTime, SeqNum)>,
+    /// The records below this number are trimmed.
+    live_from: SeqNum,
 }
 
 impl Ages {
@@ -120,9 +124,11 @@ impl Ages {
 
     /// Drops the stamps whose records may count as those of the next one.
     fn thin(&mut self, now: ShardTime) {
-        let Some(&(oldest, _)) = self.stamps.first() else { return };
-        let tolerance =
-            |time| (now.saturating_sub(time) / PARTS_OF_AGE).min(now.saturating_sub(oldest) / PARTS_OF_SPAN);
+        let oldest = self.stamps.iter().find(|(_, end)| *end > self.live_from).map_or(now, |(time, _)| *time);
+        let tolerance = |time: ShardTime| {
+            let by_age = now.saturating_sub(time) / PARTS_OF_AGE;
+            if time < oldest { by_age } else { by_age.min(now.saturating_sub(oldest) / PARTS_OF_SPAN) }
+        };
         let mut kept = 1;
         for at in 1..self.stamps.len() {
             let previous = self.stamps[kept - 1].0;
@@ -132,6 +138,16 @@ impl Ages {
             }
         }
         self.stamps.truncate(kept);
+        self.drop_trimmed();
+    }
+
+    /// Keeps only the last of the stamps of trimmed records that are older than [`TRIMMED_MILLIS`].
+    fn drop_trimmed(&mut self) {
+        let Some(&(newest, _)) = self.stamps.last() else { return };
+        let is_spent = |&(time, end): &(ShardTime, SeqNum)| {
+            end <= self.live_from && time.saturating_add_unsigned(TRIMMED_MILLIS) <= newest
+        };
+        self.stamps.drain(..self.stamps.partition_point(is_spent).saturating_sub(1));
     }
 
     /// The number above the records that have at least this age at `now`, if there are any.
@@ -148,9 +164,10 @@ impl Ages {
         Some(time.saturating_add_unsigned(millis))
     }
 
-    /// Drops the stamps of the records up to and including `upto`.
+    /// Notes that the records up to and including `upto` are trimmed.
     pub fn trim(&mut self, upto: SeqNum) {
-        self.stamps.drain(..self.stamps.partition_point(|(_, end)| *end <= upto.above()));
+        self.live_from = self.live_from.max(upto.above());
+        self.drop_trimmed();
     }
 
     /// The ages at a time that has been reached.
@@ -184,7 +201,7 @@ impl Ages {
         self.stamps.iter().flat_map(delta).collect()
     }
 
-    /// Inverts [`Self::to_deltas`]. `None` if they do not ascend.
+    /// Inverts [`Self::to_deltas`], but for the [trim](Self::trim). `None` if they do not ascend.
     #[must_use]
     pub fn from_deltas(deltas: &[i64]) -> Option<Self> {
         let (pairs, []) = deltas.as_chunks::<2>() else { return None };
@@ -194,7 +211,9 @@ impl Ages {
             (sum[0], SeqNum::from_raw(sum[1].cast_unsigned()))
         };
         let stamps: Vec<_> = pairs.iter().map(stamp).collect();
-        stamps.is_sorted_by(|one, next| one.0 < next.0 && one.1 < next.1).then_some(Self { stamps })
+        stamps
+            .is_sorted_by(|one, next| one.0 < next.0 && one.1 < next.1)
+            .then_some(Self { stamps, live_from: SeqNum::MIN })
     }
 }
 
@@ -254,9 +273,25 @@ mod tests {
             if let Some(upto) = ages.end_of_older(nth * step, 7 * DAY as u64).and_then(SeqNum::below) {
                 ages.trim(upto);
             }
-            let excess = nth * step - 7 * DAY - ages.stamps[0].0;
-            let gap = ages.stamps.get(1).map_or(0, |(time, _)| time - ages.stamps[0].0);
+            let live = &ages.stamps[ages.stamps.partition_point(|(_, end)| *end <= ages.live_from)..];
+            let excess = nth * step - 7 * DAY - live[0].0;
+            let gap = live.get(1).map_or(0, |(time, _)| time - live[0].0);
             assert!(excess < 0 && gap <= step.max(7 * DAY / 64), "{excess} and {gap} at {nth}");
+            assert!(ages.stamps.len() <= live.len() + 1);
+        }
+    }
+
+    #[test]
+    fn trimmed_records_reach_the_age_at_which_their_producers_expire() {
+        for kept in [0, 60] {
+            let mut ages = Ages::default();
+            for second in 1..3600 {
+                ages.stamp(second * 1000, n(second));
+                ages.trim(n((second - kept - 1).max(0)));
+                let older = ages.end_of_older(second * 1000, TRIMMED_MILLIS).map_or(0, |end| i64::from(end.counter()));
+                assert!((second - 900 - 900 / 8 - 1..=(second - 900).max(0)).contains(&older), "{older} at {second}");
+                assert!(ages.stamps.len() < 200, "{} stamps at {second}", ages.stamps.len());
+            }
         }
     }
 

@@ -403,10 +403,7 @@ impl State {
         if let Some(latest) = self.clock.stamp(epoch)
             && self.colors.states().contains(color)
         {
-            let known = self.colors.entry(color);
-            let trim = known.trim_point();
-            let untrimmed = Vec::from_iter(ages.iter().copied().filter(|age| age.end.below() > trim));
-            known.ages_mut().merge(latest, &untrimmed);
+            self.colors.entry(color).ages_mut().merge(latest, ages);
         }
     }
 

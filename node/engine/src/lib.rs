@@ -47,7 +47,6 @@ pub mod jobs;
 mod large_records;
 mod leading;
 mod members;
-#[cfg(any(test, feature = "planted-bugs"))]
 pub mod planted;
 mod position;
 mod reads;

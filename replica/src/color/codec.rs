@@ -91,7 +91,7 @@ pub(crate) fn decode_color(bytes: ColorBytes, packed: Option<Compacted>) -> Resu
     let paired = bytes.holes.len() == bytes.hole_counts.len()
         && bytes.ends.len() == bytes.nexts.len()
         && bytes.own.len() == bytes.own_counts.len();
-    let (Some(ages), [], true) = (Ages::from_deltas(&bytes.ages), rest, paired) else {
+    let (Some(mut ages), [], true) = (Ages::from_deltas(&bytes.ages), rest, paired) else {
         return Err(RestoreError(format!("its checkpoint of color {} is incomplete", bytes.color)));
     };
     let Compacted { mut holes, extents: removed_extents } = packed.unwrap_or_default();
@@ -99,6 +99,9 @@ pub(crate) fn decode_color(bytes: ColorBytes, packed: Option<Compacted>) -> Resu
         holes.insert(run_of(SeqNum::from_raw(first), count));
     }
     let trim = bytes.trim.map(SeqNum::from_raw);
+    if let Some(upto) = trim {
+        ages.trim(upto);
+    }
     let bounds = bytes.trimmed_holes.as_chunks::<2>().0.iter();
     let trimmed_holes = bounds.map(|&[start, end]| SeqNum::from_raw(start)..SeqNum::from_raw(end)).collect();
     let (stable, attempt) = (SeqNum::from_raw(bytes.stable), bytes.attempt);

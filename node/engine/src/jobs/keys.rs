@@ -19,6 +19,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use flexlog_planted::planted_bug;
+use flexlog_protocol::ages::TRIMMED_MILLIS;
 use flexlog_protocol::quota::{
     EXPIRED_KEYS_TAG, INDEXED_DIGEST_PREFIX, KEY_PREFIX, MAX_RELEASED_TAGS, PRODUCER_PREFIX,
 };
@@ -44,7 +45,7 @@ const SHORT_PERCENT: usize = 25;
 /// The default of Kafka's `producer.id.expiration.ms`, in seconds.
 const PRODUCER_IDLE_SECS: u64 = 86_400;
 /// How long a producer's state outlasts its last batch, in seconds. Clients retry for two to five minutes by default.
-const PRODUCER_RETRY_SECS: u64 = 900;
+const PRODUCER_RETRY_SECS: u64 = TRIMMED_MILLIS / 1000;
 /// A pass over all colors with keys or producers begins in one of this many plans.
 const SCAN_ALL_EVERY: u64 = 600;
 /// The cluster's level from which all members know [`EXPIRED_KEYS_TAG`].
