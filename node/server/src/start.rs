@@ -40,7 +40,7 @@ pub(crate) async fn run(
     let lifecycle = async {
         let mut stopped = pin!(stopped);
         let (server, address) = tokio::select! {
-            started = start => started?,
+            started = Box::pin(start) => started?,
             () = &mut stopped => return Ok(()),
         };
         let serve = async {
@@ -63,9 +63,10 @@ pub(crate) async fn run(
 }
 
 /// Runs `main` and the tasks that it spawns. A [`LocalSet`] alone would poll `main` whenever any task wakes, so several
-/// times for each append.
-pub(crate) async fn with_local_tasks<T>(main: impl Future<Output = T>) -> T {
-    LocalSet::new().run_until(FuturesUnordered::from_iter([main]).select_next_some()).await
+/// times for each append. `main` is boxed at once, since an unoptimized build would copy it into each frame.
+pub(crate) fn with_local_tasks<T>(main: impl Future<Output = T>) -> impl Future<Output = T> {
+    let mut main = FuturesUnordered::from_iter([Box::pin(main)]);
+    async move { LocalSet::new().run_until(main.select_next_some()).await }
 }
 
 /// Completes when another process proves that the metadata stored here is an older copy, or belongs to a new cluster.

@@ -115,7 +115,7 @@ fn fast(mut case: Case) -> Case {
     match &mut case.bounds {
         Bounds::Shard(bounds) => bounds.fast = true,
         Bounds::Staging(bounds) => bounds.fast = true,
-        Bounds::Tree(_) | Bounds::Sessions(_) => {}
+        Bounds::Tree(_) | Bounds::Sessions(_) | Bounds::Time(_) => {}
     }
     case
 }

@@ -25,7 +25,7 @@ fn ages_survive_the_replacement_of_every_node_a_move_and_a_restore() {
         nodes.wait_until_settled();
     }
     let folder = memory_folder();
-    let backup = text(&folder.path().join("backup")).to_owned();
+    let backup = folder.path().join("backup").display().to_string();
     nodes.run(&["backup", &backup]);
     let expires_in_order = || {
         assert_eq!(nodes.run(&["tail", "events"]), "old\nnew\n");
