@@ -322,6 +322,17 @@ def test_records_are_followed_filtered_and_paged_within_bounds(page: Page, node:
     expect(payloads(page)).to_have_text(["tagged", "2000", "1000"])
 
 
+def test_a_jump_begins_at_its_time(page: Page, node: Node) -> None:
+    times = [f"{minute // 60:02}:{minute % 60:02}" for minute in range(24 * 60)]
+    records = [{"data": time, "time": f"2026-03-01T{time}:00+05:30"} for time in times]
+    assert page.request.post(f"{node.url}/v1/colors/minutes/batch", data={"records": records}).ok
+    page.goto(f"{node.url}/#/colors?name=minutes")
+    for typed, first in [("12:00:01", 721), ("07:07", 427)]:
+        page.get_by_label("Jump to").fill(f"2026-03-01T{typed}")
+        press(page, "Show")
+        expect(payloads(page)).to_have_text(times[first : first + 100][::-1])
+
+
 def test_the_keyboard_reaches_a_record(page: Page, node: Node, client: Client) -> None:
     def tab_to(target: Locator) -> None:
         expect(target).to_be_visible()
