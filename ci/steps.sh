@@ -16,7 +16,7 @@ done
 
 # Copies of the programs of the test build, which a build with other features would replace.
 programs=$target/programs
-features=(--features "flexlog-functions/postgres,flexlog-functions/valkey,flexlog-node/pmem2,bench/peers,bench/pmem2")
+features=(--features "flexlog-functions/postgres,flexlog-functions/valkey,flexlog-node/pmem2,bench/pmem2")
 
 chosen=("$@")
 known=()
