@@ -29,7 +29,7 @@ const CROWDED_LOOK_MICROS: u64 = 3_000_000;
 pub type Part = (Token, Color);
 
 /// The work that follows from one look.
-#[derive(PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
     /// Sessions to close, because they hold too many decisions. Their clients open new ones.
     pub sessions: Vec<SessionId>,
@@ -97,12 +97,20 @@ impl<H: Host + Shards> Job<H> for Sweeper {
 
     async fn turn(&mut self, host: &H) -> Result<Duration, JobError> {
         let planned = host.engine().current_member().map(|member| (member.shard(), self.plan(host.now(), member)));
-        let Some((shard, plan)) = planned else { return Ok(CHECK_EVERY) };
+        let Some((shard, mut plan)) = planned else { return Ok(CHECK_EVERY) };
         if !plan.sessions.is_empty() {
             tracing::info!(%shard, sessions = plan.sessions.len(), "closing sessions that hold many decisions");
-            send_all(host, plan.sessions.iter().copied().map(JobRequest::CloseSession).collect());
+            send_all(host, plan.sessions.drain(..).map(JobRequest::CloseSession).collect());
         }
-        plan.finish(shard, host).await.map_err(|why| format!("cannot finish abandoned atomic appends: {why}"))?;
+        // Otherwise the turns between two looks would count as successes, and hide a lasting failure.
+        let failed = std::mem::take(&mut self.failed);
+        if plan == Plan::default() {
+            plan = failed;
+        }
+        if let Err(why) = plan.clone().finish(shard, host).await {
+            self.failed = plan;
+            return Err(format!("cannot finish abandoned atomic appends: {why}").into());
+        }
         Ok(CHECK_EVERY)
     }
 }
@@ -132,6 +140,8 @@ pub struct Sweeper {
     /// Each with whether its session is open.
     decisions: Seen<(Token, bool)>,
     parts: Seen<Part>,
+    /// The plan of the last turn, if that has failed.
+    failed: Plan,
 }
 
 impl Default for Sweeper {
@@ -144,7 +154,7 @@ impl Sweeper {
     /// `slots` is the shard's limit on decisions.
     #[must_use]
     pub fn new(slots: usize) -> Self {
-        Self { slots, decisions: Seen::default(), parts: Seen::default() }
+        Self { slots, decisions: Seen::default(), parts: Seen::default(), failed: Plan::default() }
     }
 
     /// Takes constant time unless a look is due.

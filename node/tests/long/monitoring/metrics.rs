@@ -70,7 +70,11 @@ async fn more_colors_and_clients_make_no_more_series() {
     const COLORS: usize = 200;
     let Some(folder) = folder(On::Tmpfs) else { return };
     let (server, port) = start(folder.path(), &["--replicas", "1"]);
-    let before = port.until_metrics("the number of colors", |scrape| scrape.values("flexlog_colors") == [0.0]);
+    let before = port.until_metrics("the number of colors, and a turn of each job", |scrape| {
+        let [jobs, succeeded] =
+            ["failures", "success_age_seconds"].map(|it| scrape.values(&format!("flexlog_job_{it}")));
+        scrape.values("flexlog_colors") == [0.0] && !jobs.is_empty() && jobs.len() == succeeded.len()
+    });
     for nth in 0..COLORS {
         let client = Client::connect(server.address.clone()).await.unwrap();
         client.color(&format!("tenant-{nth}")).await.unwrap().append("x").await.unwrap();

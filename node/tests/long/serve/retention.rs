@@ -5,7 +5,7 @@ use std::time::Duration;
 use flexlog_client::Client;
 use flexlog_testkit::ages::make_old;
 use flexlog_testkit::nodes::Plan;
-use flexlog_testkit::{json_lines, memory_folder, outcome, text, turn};
+use flexlog_testkit::{json_lines, memory_folder, outcome, turn};
 use tokio::runtime::Runtime;
 
 #[test]
