@@ -428,10 +428,22 @@ impl RepairHandler<'_> {
             if (2..=limit!(MAX_RANGE)).contains(&width(&damage)) {
                 return self.split(&damage, waiting, is_deferrable);
             }
-            if self.state.colors.with_holes(color, |holes| holes.skip(number)) >= end {
+            let next = self.state.colors.with_holes(color, |holes| holes.skip(number));
+            if next >= end {
                 // The records were removed, so nothing is lost.
                 for (_, read) in waiting {
                     self.skip(read, number..end);
+                }
+                return;
+            }
+            if next > number {
+                // A refusal concerns only the first number, and that was removed.
+                let rest = Damage { number: next, ..damage };
+                for (_, read) in waiting {
+                    self.start(rest.clone(), Some(read), Reported::Yes);
+                }
+                if is_deferrable {
+                    self.start_or_defer(rest, Reported::Yes);
                 }
                 return;
             }

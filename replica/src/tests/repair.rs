@@ -474,6 +474,23 @@ fn inexact_damage_rewrites_all_records_of_the_shard_in_its_range() {
     assert_eq!(repairs(&harness), [wide_record(1), wide_record(3)]);
 }
 
+#[test]
+fn a_removed_record_that_is_damaged_everywhere_loses_nothing_after_it() {
+    let mut harness = wide();
+    wide_stable(&mut harness, 5000);
+    harness.commit(Body::Hole { color: WIDE, first: n(1, 1), count: 1 });
+    let mut outputs = harness.step(scrub_damage(&harness, Damage { end: n(1, 4000), ..inexact_damage() }));
+    for _ in 0..3 {
+        let (copy, to, first, _) = wide_copy_request(&outputs);
+        assert_eq!(first, n(1, 1));
+        outputs = harness.step(from_peer(to, damaged_reply(copy)));
+    }
+    assert!(!outputs.iter().any(|output| matches!(output, Output::Lost(_))), "{outputs:?}");
+    let (copy, to, ..) = wide_copy_request(&outputs);
+    harness.step(from_peer(to, wide_copied(copy, &[3])));
+    assert_eq!(repairs(&harness), [wide_record(3)]);
+}
+
 /// The requester has lost a block's head: it has a repaired copy of record 3, but cannot tell that 2 has no record.
 #[test]
 fn a_member_repairs_damage_after_a_gap_before_it_answers_a_repair() {
