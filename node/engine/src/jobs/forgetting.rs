@@ -1,9 +1,7 @@
 //! Forgets a batch of deleted colors, so that they take no metadata and no memory.
 //!
-//! The shards first discard their state, then the tombstones are removed, and finally every position is claimed again,
-//! which drops the sequencers' counters. Each step is safe to repeat.
-
-use std::collections::BTreeMap;
+//! The shards first drop the colors and then discard their state. Next the tombstones are removed, and finally every
+//! position is claimed again, which drops the sequencers' counters. Each step is safe to repeat.
 
 use flexlog_planted::planted_bug;
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
@@ -26,8 +24,8 @@ pub trait Cluster {
     async fn settle(&self, ended: &[ColorRecord]);
     /// The shards that have not been removed.
     async fn shards(&self) -> Result<Vec<ShardId>, JobError>;
-    /// Runs [`forget_color`] for each of these colors.
-    async fn forget_on(&self, shard: ShardId, colors: &[Color]) -> Result<(), JobError>;
+    /// [Runs](ShardStep::run) a step for each of these colors.
+    async fn run_on(&self, shard: ShardId, step: ShardStep, colors: &[Color]) -> Result<(), JobError>;
     fn on_forgotten(&self, colors: &[Color]);
     /// Has a position claimed again. The request stays in the metadata, so one that is down follows later.
     async fn renew(&self, position: Position, above: Epoch);
@@ -40,25 +38,27 @@ pub trait Cluster {
 /// The metadata is unreachable.
 pub async fn forget_batch(cluster: &impl Cluster, tombstones: Vec<ColorRecord>) -> Result<Vec<Color>, JobError> {
     let metadata = cluster.metadata();
-    let tombstones = operations::forgettable_among(metadata, tombstones).await?;
+    let mut tombstones = operations::forgettable_among(metadata, tombstones).await?;
     let forwarded = &tombstones[..];
     planted_bug!(ForgottenWhileForwarded => let forwarded = &[][..]);
     cluster.settle(&operations::end_forwarding(metadata, forwarded).await?).await;
 
-    let forget = async |shard: ShardId| {
-        let own = tombstones.iter().filter(|record| {
-            planted_bug!(ForgottenByOneShard => return record.shards.first() == Some(&shard));
-            record.shards.contains(&shard)
-        });
-        Some((shard, cluster.forget_on(shard, &Vec::from_iter(own.map(|record| record.color))).await.err()?))
-    };
-    let outcomes = join_all(cluster.shards().await?.into_iter().map(forget)).await;
-    let failed: BTreeMap<_, _> = outcomes.into_iter().flatten().collect();
-    for (shard, error) in &failed {
-        tracing::warn!(%shard, %error, "a shard cannot forget its deleted colors now; they stay for the next batch");
+    // A shard that has forgotten a wide color no longer reports its end, so by then no other may number it.
+    let shards = cluster.shards().await?;
+    for step in [ShardStep::Drop, ShardStep::Forget] {
+        let run = async |shard: ShardId| {
+            let own = tombstones.iter().filter(|record| {
+                planted_bug!(ForgottenByOneShard => return record.shards.first() == Some(&shard));
+                record.shards.contains(&shard)
+            });
+            let error = cluster.run_on(shard, step, &Vec::from_iter(own.map(|record| record.color))).await.err()?;
+            tracing::warn!(%shard, %error, "a shard cannot forget its deleted colors now; they stay for the next batch");
+            Some(shard)
+        };
+        let failed = join_all(shards.iter().copied().map(run)).await;
+        tombstones.retain(|record| record.shards.iter().all(|shard| !failed.contains(&Some(*shard))));
     }
-    let forgotten = tombstones.iter().filter(|record| record.shards.iter().all(|shard| !failed.contains_key(shard)));
-    let colors = Vec::from_iter(forgotten.map(|record| record.color));
+    let colors = Vec::from_iter(tombstones.iter().map(|record| record.color));
     if colors.is_empty() {
         return Ok(colors);
     }
@@ -71,19 +71,28 @@ pub async fn forget_batch(cluster: &impl Cluster, tombstones: Vec<ColorRecord>) 
     Ok(colors)
 }
 
-/// Closes, drops and forgets a deleted color on a shard. `send` returns whether the shard has accepted a command, and
-/// this whether it has dropped the color.
-///
-/// # Errors
-/// Those of `send`.
-pub async fn forget_color<E>(color: Color, send: impl AsyncFn(Command) -> Result<bool, E>) -> Result<bool, E> {
-    let enter = |phase| Command::Enter(PhaseChange { color, attempt: LAST_ATTEMPT, phase });
-    // Closing drains the staged appends. It is refused for a color that can be dropped directly.
-    send(enter(Phase::Closed)).await?;
-    let is_dropped = send(enter(Phase::Dropped)).await?;
-    if is_dropped {
-        // Refused only if it was resent, and the color is already forgotten.
-        send(Command::Enter(PhaseChange::forget(color))).await?;
+/// What a shard does with a deleted color.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ShardStep {
+    Drop,
+    Forget,
+}
+
+impl ShardStep {
+    /// Returns whether the step is done. `send` returns whether the shard has accepted a command.
+    ///
+    /// # Errors
+    /// Those of `send`.
+    pub async fn run<E>(self, color: Color, send: impl AsyncFn(Command) -> Result<bool, E>) -> Result<bool, E> {
+        let enter = |phase| Command::Enter(PhaseChange { color, attempt: LAST_ATTEMPT, phase });
+        match self {
+            Self::Drop => {
+                // Closing drains the staged appends. It is refused for a color that can be dropped directly.
+                send(enter(Phase::Closed)).await?;
+                send(enter(Phase::Dropped)).await
+            }
+            // Refused only if it was resent, and the color is already forgotten.
+            Self::Forget => send(Command::Enter(PhaseChange::forget(color))).await.map(|_| true),
+        }
     }
-    Ok(is_dropped)
 }

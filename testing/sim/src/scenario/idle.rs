@@ -3,11 +3,12 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use flexlog_engine::jobs::forgetting::ShardStep;
 use flexlog_protocol::transfer::{Command, Scope};
 use flexlog_protocol::{Color, Position};
 use flexlog_storage_pm::ssd::SimFolder;
 
-use super::operator::forget_on;
+use super::operator::run_steps;
 use super::shard::shard;
 use super::{Checked, Play, Scenario};
 use crate::net::Endpoint;
@@ -114,7 +115,9 @@ fn many_colors_are_idle(play: &mut Play<'_>) -> Checked {
     play.appends_to(&colors[6..7])?;
     let forgotten = colors[7];
     play.world.color_deleted(forgotten)?;
-    play.performs("the shard forgets a color", |port| forget_on(port, forgotten, 0, false))?;
+    play.performs("the shard forgets a color", |port| {
+        run_steps(port, forgotten, 0, vec![ShardStep::Drop, ShardStep::Forget], false)
+    })?;
     play.world.transfers.forgotten.extend([forgotten]);
     play.appends()?;
     play.world.max_visits = None;

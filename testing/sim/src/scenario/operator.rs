@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use flexlog_engine::jobs::JobError;
-use flexlog_engine::jobs::forgetting::{Cluster, LAST_ATTEMPT, forget_batch, forget_color};
+use flexlog_engine::jobs::forgetting::{Cluster, LAST_ATTEMPT, ShardStep, forget_batch};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{Color, Epoch, Position, SeqNum, ShardId};
 use flexlog_tree_config::operations::{self, DeletionBound, Deletions, Placement};
@@ -267,12 +267,14 @@ impl Cluster for RootHolder<'_, '_, '_> {
         Ok(operations::tree(&self.store).await?.shards.iter().map(|record| record.shard).collect())
     }
 
-    async fn forget_on(&self, shard: ShardId, colors: &[Color]) -> Result<(), JobError> {
+    async fn run_on(&self, shard: ShardId, step: ShardStep, colors: &[Color]) -> Result<(), JobError> {
         for &color in colors {
             self.step(|operator| {
-                let repeats_drop = operator.world().chooser.one_in(4);
-                let forget = |port| forget_on(port, color, shard_of(shard), repeats_drop);
-                operator.pace.perform("a shard forgets a color", forget)
+                let is_forgetting = step == ShardStep::Forget;
+                let [is_repeated, repeats_drop] = [(); 2].map(|()| is_forgetting && operator.world().chooser.one_in(4));
+                let steps = if is_repeated { vec![step, ShardStep::Drop, step] } else { vec![step] };
+                let run = |port| run_steps(port, color, shard_of(shard), steps.clone(), repeats_drop);
+                operator.pace.perform("a shard drops or forgets a color", run)
             });
         }
         self.step(|operator| operator.pace.pass("clients use colors that only have tombstones", 1));
@@ -289,10 +291,18 @@ impl Cluster for RootHolder<'_, '_, '_> {
 }
 
 /// `repeats_drop`: the command of an earlier attempt arrives late.
-pub(super) async fn forget_on(port: Port, color: Color, shard: usize, repeats_drop: bool) -> Step {
+pub(super) async fn run_steps(
+    port: Port,
+    color: Color,
+    shard: usize,
+    steps: Vec<ShardStep>,
+    repeats_drop: bool,
+) -> Step {
     let send = async |command| -> Step<bool> { Ok(port.try_command(&port.members(&[shard]).await, command).await?[0]) };
-    if !forget_color(color, &send).await? {
-        return Err(Stop::GivesUp);
+    for step in steps {
+        if !step.run(color, &send).await? {
+            return Err(Stop::GivesUp);
+        }
     }
     if repeats_drop {
         send(Command::Enter(PhaseChange { color, attempt: LAST_ATTEMPT, phase: Phase::Dropped })).await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flexlog_engine::jobs::forgetting::{Cluster, forget_batch, forget_color};
+use flexlog_engine::jobs::forgetting::{Cluster, ShardStep, forget_batch};
 use flexlog_engine::jobs::{Job, JobError, Scope};
 use flexlog_protocol::backoff::Backoff;
 use flexlog_protocol::{Color, Epoch, Position, ShardId};
@@ -110,10 +110,10 @@ impl Cluster for Connected<'_> {
         Ok(self.admin.client().find_shards().await?.into_iter().collect())
     }
 
-    async fn forget_on(&self, shard: ShardId, colors: &[Color]) -> Result<(), JobError> {
+    async fn run_on(&self, shard: ShardId, step: ShardStep, colors: &[Color]) -> Result<(), JobError> {
         let send = async |command| self.admin.try_command(shard, command).await;
         for batch in colors.chunks(IN_FLIGHT) {
-            if try_join_all(batch.iter().map(|color| forget_color(*color, &send))).await?.contains(&false) {
+            if try_join_all(batch.iter().map(|color| step.run(*color, &send))).await?.contains(&false) {
                 return Err(flexlog_admin::Error::Refused(shard).into());
             }
         }
