@@ -163,6 +163,8 @@ fn view_grows_after_an_expiry(play: &mut Play<'_>) -> Checked {
 }
 
 fn repair_is_trimmed_by_its_tag(play: &mut Play<'_>) -> Checked {
+    // No removal takes the record away.
+    play.world.kind.load.trims = 1 << 40;
     let worker = play.begin_quietly()?;
     let color = play.color(0);
     (0..3).for_each(|member| play.wants_checkpoint(member, false));
